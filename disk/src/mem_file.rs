@@ -16,11 +16,42 @@ pub(crate) enum Change {
     Zero { position: u64, len: u64 },
 }
 
-/// One file's content.
+/// The bytes of a file. Zeros behind the last write take no memory: a segment has its full size from the beginning.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Content {
+    written: Vec<u8>,
+    len: usize,
+}
+
+impl Content {
+    /// The size of the file.
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Fills `buffer` with the bytes from `start` on.
+    pub(crate) fn copy_to(&self, start: usize, buffer: &mut [u8]) {
+        let written = self.written.get(start..).unwrap_or_default();
+        let (head, zeros) = buffer.split_at_mut(written.len().min(buffer.len()));
+        head.copy_from_slice(&written[..head.len()]);
+        zeros.fill(0);
+    }
+
+    /// The bytes up to `end`, to change them.
+    fn up_to(&mut self, end: usize) -> &mut [u8] {
+        if self.written.len() < end {
+            self.written.resize(end, 0);
+        }
+        self.len = self.len.max(end);
+        &mut self.written[..end]
+    }
+}
+
+/// One file.
 #[derive(Debug)]
 pub(crate) struct Inode {
-    pub(crate) seen: Vec<u8>,
-    durable: Vec<u8>,
+    pub(crate) seen: Content,
+    durable: Content,
     unsynced: Vec<Change>,
     /// Ranges that cannot be read until they are written again as a whole.
     lost: Vec<Range<u64>>,
@@ -29,7 +60,8 @@ pub(crate) struct Inode {
 
 impl Inode {
     pub(crate) fn empty(now: SystemTime) -> Self {
-        Self { seen: Vec::new(), durable: Vec::new(), unsynced: Vec::new(), lost: Vec::new(), modified: now }
+        let (seen, durable) = Default::default();
+        Self { seen, durable, unsynced: Vec::new(), lost: Vec::new(), modified: now }
     }
 
     /// Loses a range of bytes, as a dying disk does.
@@ -71,9 +103,10 @@ impl Inode {
 
     /// Changes a byte of what is durable and seen, as a dying disk does.
     pub(crate) fn damage(&mut self, position: u64) {
-        for bytes in [&mut self.seen, &mut self.durable] {
-            if let Some(byte) = bytes.get_mut(position as usize) {
-                *byte ^= 0x40;
+        let at = position as usize;
+        for content in [&mut self.seen, &mut self.durable] {
+            if at < content.len {
+                content.up_to(at + 1)[at] ^= 0x40;
             }
         }
     }
@@ -96,32 +129,32 @@ impl Inode {
     }
 }
 
-fn apply(bytes: &mut Vec<u8>, change: &Change) {
+fn apply(content: &mut Content, change: &Change) {
     match change {
-        Change::Write { position, bytes: new } => {
-            let (start, end) = (*position as usize, *position as usize + new.len());
-            if bytes.len() < end {
-                bytes.resize(end, 0);
-            }
-            bytes[start..end].copy_from_slice(new);
+        Change::Write { position, bytes } => {
+            let start = *position as usize;
+            content.up_to(start + bytes.len())[start..].copy_from_slice(bytes);
         }
-        Change::SetLen(len) => bytes.resize(*len as usize, 0),
+        Change::SetLen(len) => {
+            content.len = *len as usize;
+            content.written.truncate(content.len);
+        }
         Change::Zero { position, len } => {
-            let end = ((*position + *len) as usize).min(bytes.len());
+            let end = ((*position + *len) as usize).min(content.written.len());
             let start = (*position as usize).min(end);
-            bytes[start..end].fill(0);
+            content.written[start..end].fill(0);
         }
     }
 }
 
 /// Keeps some sectors of a write.
-fn tear(bytes: &mut Vec<u8>, position: u64, new: &[u8], chance: &mut Chance) {
+fn tear(content: &mut Content, position: u64, new: &[u8], chance: &mut Chance) {
     let mut at = 0;
     while at < new.len() {
         let sector_end = ((position + at as u64) / SECTOR_BYTES + 1) * SECTOR_BYTES;
         let end = ((sector_end - position) as usize).min(new.len());
         if chance.below(2) == 0 {
-            apply(bytes, &Change::Write { position: position + at as u64, bytes: new[at..end].to_vec() });
+            apply(content, &Change::Write { position: position + at as u64, bytes: new[at..end].to_vec() });
         }
         at = end;
     }

@@ -71,7 +71,7 @@ impl DiskFile for MemFile {
             if !inner.inodes[self.inode].is_readable(&(start as u64..(start + count) as u64)) {
                 return Err(input_output_error());
             }
-            buffer[..count].copy_from_slice(&seen[start..start + count]);
+            seen.copy_to(start, &mut buffer[..count]);
             Ok(count)
         })
     }
