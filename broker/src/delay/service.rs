@@ -110,8 +110,8 @@ impl Work for Levels {
             return self.ending.end();
         }
         self.propose_progress(now);
-        // A level with a current batch is woken when that ends.
-        let waiting = self.levels.iter().filter(|level| level.batch.is_none());
+        // A level with a current batch is woken when that ends. During a stop no level begins another one.
+        let waiting = self.levels.iter().filter(|level| level.batch.is_none() && !is_stopping);
         let next = waiting.map(|level| level.look_at).min().unwrap_or(now + TICK).min(now + TICK);
         Next::At(if self.advanced.is_empty() { next } else { next.min(self.progress_due) })
     }
