@@ -12,7 +12,7 @@ use super::table::{Topic, TopicChange, TopicTable};
 use crate::config::LiveConfig;
 use crate::consumer_offset::OffsetChange;
 use crate::error::BrokerError;
-use crate::log::{BrokerLog, change, delete_with_notes, stamp_now};
+use crate::log::{BrokerLog, change, delete_with_notes, fence, stamp_now};
 use crate::state::{Change, Stamp};
 
 /// Every permission bit.
@@ -38,6 +38,10 @@ impl TopicWriter {
     pub(crate) async fn put(&self, configs: Vec<TopicConfig>) -> Result<(), BrokerError> {
         configs.iter().try_for_each(|config| self.check(config))?;
         let names: Vec<String> = configs.iter().map(|config| config.topic_name.clone()).collect();
+        if names.iter().any(|name| self.table.get(name).is_some()) {
+            // The log may hold a deletion that is not in force yet, and old offsets behind it: `remains_of` has to see that.
+            fence(&*self.log).await?;
+        }
         if !configs.is_empty() {
             let mut changes = self.remains_of(&configs);
             changes.push(TopicChange::Put { configs, stamp: self.stamp() }.into());
