@@ -7,7 +7,7 @@ use anyhow::Context;
 use sim::run::{Logs, Scenario, run, shorten};
 
 use super::say;
-use super::seeds::on_own_thread;
+use super::seeds::{on_own_thread, watched};
 
 /// The run to repeat, and the directory for the results.
 #[derive(Debug)]
@@ -30,8 +30,7 @@ pub(crate) fn repeat(Repeat { seed, faults, shortens, results }: &Repeat) -> any
         scenario = shorten(scenario, |scenario| on_own_thread(scenario).findings);
     }
     let began = Instant::now();
-    let (outcome, logs) =
-        std::thread::scope(|scope| scope.spawn(|| Logs::of(|| run(&scenario))).join()).expect("a run ends");
+    let (outcome, logs) = watched(*seed, || Logs::of(|| run(&scenario)));
     let took = began.elapsed();
     let directory = results.join(format!("seed-{seed}"));
     std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;

@@ -7,11 +7,15 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::say;
 use anyhow::Context;
 use sim::run::{Outcome, Scenario, run};
+
+/// A run takes seconds. One that takes this long has a task that never waits, so that simulated time stands still.
+const RUN_MAX: Duration = Duration::from_secs(180);
 
 /// The runs to carry out.
 #[derive(Debug, Clone)]
@@ -104,7 +108,23 @@ fn words(scenario: &Scenario) -> BTreeSet<String> {
 
 /// Each run gets a new thread, so that the standard library's thread-local state is new too, as in a new process.
 pub(crate) fn on_own_thread(scenario: &Scenario) -> Outcome {
-    std::thread::scope(|scope| scope.spawn(|| run(scenario)).join()).expect("a run ends")
+    watched(scenario.seed, || run(scenario))
+}
+
+/// Does the work of one run on a new thread. If it does not end, that is a finding, and this process ends.
+pub(crate) fn watched<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T {
+    let (running, ended) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        let worker = scope.spawn(move || {
+            let _running = running;
+            work()
+        });
+        if ended.recv_timeout(RUN_MAX) == Err(RecvTimeoutError::Timeout) {
+            say(&line(seed, "the run does not end: a task of a server never waits"));
+            std::process::exit(1);
+        }
+        worker.join().expect("a run ends")
+    })
 }
 
 #[cfg(test)]
