@@ -29,7 +29,9 @@ pub(crate) struct RepeatedSendsFeature {
 
 impl Feature for RepeatedSendsFeature {
     fn store_opened(&self, _store: &Arc<MessageStore>, origin: StoreOrigin) -> Result<(), OperationError> {
-        if matches!(origin, StoreOrigin::Group { .. }) && self.config.get().broker.merge_repeated_sends {
+        // Memory costs a simulation no simulated time.
+        let may_lead_later = matches!(origin, StoreOrigin::Group { .. }) && !self.runtime.is_simulated();
+        if may_lead_later && self.config.get().broker.merge_repeated_sends {
             self.sends.reserve(self.runtime.now());
         }
         Ok(())
