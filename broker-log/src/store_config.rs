@@ -17,6 +17,7 @@ pub fn store_config(config: &Config) -> StoreConfig {
         },
         flush_interval: keys.flush_interval.duration(),
         queue_flush_interval: keys.flush_queue_interval.duration(),
+        checkpoint_queues: keys.checkpoint_queues,
         sync_flush_timeout: keys.sync_flush_timeout.duration(),
         slave_timeout: keys.slave_timeout.duration(),
         index_enabled: keys.index,

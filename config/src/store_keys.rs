@@ -44,6 +44,8 @@ daemon::settings! {
         flush_interval: Millis = Millis(500), "flushIntervalCommitLog" in 1..=600_000;
         /// Longest time between two flushes of the consume queues, in milliseconds.
         flush_queue_interval: Millis = Millis(1_000), "flushIntervalConsumeQueue" in 1..=600_000;
+        /// How many consume queues a checkpoint writes to their files. It keeps the newest units of the others in one file.
+        checkpoint_queues: usize = 256, "flushConsumeQueuesPerCheckpoint" in 1..=100_000_000;
         /// How long a send waits for its flush, in milliseconds.
         sync_flush_timeout: Millis = Millis(5_000), "syncFlushTimeout" in 1..=600_000;
         /// Longest message body, in bytes.

@@ -35,6 +35,9 @@ const FLAG_OF_GROUP: u64 = 1;
 const FLAG_DAMAGED: u64 = 2;
 /// The flag of a store that was closed.
 const FLAG_CLOSED: u64 = 4;
+/// The flag of a checkpoint that holds units of queues. It comes with `FLAG_DAMAGED`: a version that does not know these units builds
+/// the queues again.
+const FLAG_HOLDS_UNITS: u64 = 8;
 
 /// What a checkpoint says.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -51,6 +54,8 @@ pub(crate) struct Checkpoint {
     pub(crate) queues: u64,
     /// The checksum of the file that says where the queues ended.
     pub(crate) queue_ends: u32,
+    /// If that file holds units that the queues' files lack: the store time of the oldest of their messages.
+    pub(crate) held_since: Option<i64>,
     /// What the index had on the disk.
     pub(crate) index: IndexMark,
     /// Whether the log holds entries of a Raft group.
@@ -69,13 +74,15 @@ impl Checkpoint {
         let timestamp = self.timestamp.to_be_bytes();
         let position = self.position.unwrap_or_default();
         // physicMsgTimestamp, logicsMsgTimestamp, indexMsgTimestamp, masterFlushedOffset, confirmPhyOffset
-        let java = [timestamp, timestamp, timestamp, [0; 8], position.to_be_bytes()].concat();
+        let of_queues = self.held_since.map_or(timestamp, i64::to_be_bytes);
+        let java = [timestamp, of_queues, timestamp, [0; 8], position.to_be_bytes()].concat();
         bytes[..JAVA_BYTES].copy_from_slice(&java);
         if self.position.is_some() {
             let flag = |is_set, flag| if is_set { flag } else { 0 };
             let flags = flag(self.is_of_group, FLAG_OF_GROUP)
                 | flag(self.is_damaged, FLAG_DAMAGED)
-                | flag(self.is_closed, FLAG_CLOSED);
+                | flag(self.is_closed, FLAG_CLOSED)
+                | flag(self.held_since.is_some(), FLAG_HOLDS_UNITS | FLAG_DAMAGED);
             let set_backs: Vec<SetBack> = self.set_backs.before(position).collect();
             let mut mark = MARK_MAGIC.to_vec();
             let (queue_ends, count) = (u64::from(self.queue_ends), set_backs.len() as u64);
@@ -110,12 +117,13 @@ impl Checkpoint {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let long = |at: usize| Some(i64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
         // The index has a time of its own, but our index is not Java's: queues and log decide.
-        let timestamp = long(0)?.min(long(8)?).max(0);
-        Some(Self::decode_mark(bytes, timestamp).unwrap_or_else(|| Self { timestamp, ..Self::default() }))
+        let (of_log, of_queues) = (long(0)?.max(0), long(8)?.max(0));
+        let of_java = || Self { timestamp: of_log.min(of_queues), ..Self::default() };
+        Some(Self::decode_mark(bytes, of_log, of_queues).unwrap_or_else(of_java))
     }
 
     /// Reads our own mark; `None` when there is none, or when a Java broker has changed its numbers since.
-    fn decode_mark(bytes: &[u8], timestamp: i64) -> Option<Self> {
+    fn decode_mark(bytes: &[u8], timestamp: i64, of_queues: i64) -> Option<Self> {
         let mark = bytes.get(MARK_AT..)?.strip_prefix(&MARK_MAGIC)?;
         let (numbers, rest) = mark.split_at_checked(MARK_HEAD_BYTES - MARK_MAGIC.len())?;
         let number = |at: usize| u64::from_be_bytes(std::array::from_fn(|byte| numbers[at * 8 + byte]));
@@ -129,6 +137,7 @@ impl Checkpoint {
             let both = u128::from_be_bytes(*place);
             SetBack { position: (both >> 64) as u64, time: both as i64 }
         });
+        let holds_units = number(7) & FLAG_HOLDS_UNITS != 0;
         Some(Self {
             timestamp,
             position: Some(number(0)),
@@ -136,13 +145,14 @@ impl Checkpoint {
             log_start: number(2),
             queues: number(3),
             queue_ends: number(4) as u32,
+            held_since: holds_units.then_some(of_queues),
             index: IndexMark {
                 sealed_crc: (number(5) >> 32) as u32,
                 run_len: number(6),
                 run_crc: number(5) as u32,
             },
             is_of_group: number(7) & FLAG_OF_GROUP != 0,
-            is_damaged: number(7) & FLAG_DAMAGED != 0,
+            is_damaged: number(7) & FLAG_DAMAGED != 0 && !holds_units,
             is_closed: number(7) & FLAG_CLOSED != 0,
             set_backs: SetBacks::new(set_backs),
         })
@@ -202,6 +212,7 @@ mod tests {
             log_start: 4096,
             queues: 3,
             queue_ends: 77,
+            held_since: None,
             index: IndexMark { sealed_crc: 1, run_len: 2, run_crc: 3 },
             is_of_group: true,
             is_damaged: false,
@@ -227,6 +238,15 @@ mod tests {
         assert_eq!(file.load().unwrap(), Checkpoint::default());
         file.store(&ours()).unwrap();
         assert_eq!(file.load().unwrap(), ours());
+    }
+
+    #[test]
+    fn a_java_broker_begins_before_the_units_that_a_checkpoint_holds() {
+        let holding = Checkpoint { held_since: Some(1_600_000_000_000), ..ours() };
+        let mut bytes = holding.encode();
+        assert_eq!(Checkpoint::decode(&bytes), Some(holding));
+        bytes[MARK_AT..].fill(0);
+        assert_eq!(Checkpoint::decode(&bytes).unwrap().timestamp, 1_600_000_000_000);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::consume_queue::UNIT_BYTES;
@@ -50,7 +51,7 @@ impl Default for ReadLimits {
             disk_count_max: 8,
             count_max: 160,
             scan_bytes: 16_000,
-            memory_span: memory_total() / 100 * 40,
+            memory_span: *MEMORY_TOTAL / 100 * 40,
         }
     }
 }
@@ -76,6 +77,9 @@ pub struct StoreConfig {
     pub checkpoint_interval: Duration,
     /// At most this much log between two checkpoints, 128 MiB: it bounds what a recovery reads.
     pub checkpoint_bytes: u64,
+    /// `flushConsumeQueuesPerCheckpoint`, 256: a checkpoint writes the files of so many queues, or of a part of very many. It holds the
+    /// newest units of the others itself.
+    pub checkpoint_queues: usize,
     /// `syncFlushTimeout`, 5 s: then a SYNC_FLUSH put is answered FLUSH_DISK_TIMEOUT.
     pub sync_flush_timeout: Duration,
     /// `slaveTimeout`, 3 s: then a SYNC_MASTER put is answered FLUSH_SLAVE_TIMEOUT.
@@ -115,6 +119,7 @@ impl StoreConfig {
             queue_flush_interval: Duration::from_secs(1),
             checkpoint_interval: Duration::from_secs(10),
             checkpoint_bytes: 128 << 20,
+            checkpoint_queues: 256,
             sync_flush_timeout: Duration::from_secs(5),
             slave_timeout: Duration::from_secs(3),
             puts_max: 5000,
@@ -192,6 +197,8 @@ fn delay(word: &str) -> Option<Duration> {
     let count: u64 = word[..word.len() - 1].parse().ok()?;
     count.checked_mul(seconds).map(Duration::from_secs)
 }
+
+static MEMORY_TOTAL: LazyLock<u64> = LazyLock::new(memory_total);
 
 /// The machine's memory in bytes according to the kernel; 16 GiB where it is unknown.
 fn memory_total() -> u64 {

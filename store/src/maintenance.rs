@@ -4,19 +4,21 @@
 //! Always true: a checkpoint is stored only after everything that it covers is on the disk, log first. A close, an operator's
 //! request or a test that needs one of these steps at once calls it directly; locks keep it and the background work apart.
 
+use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Instant, UNIX_EPOCH};
 
 use disk::{GroupFlush, Space};
 use parking_lot::Mutex;
 
 use crate::checkpoint::{Checkpoint, CheckpointFile};
-use crate::consume_queue::{ConsumeQueue, EncodedEnds, QueueEndsFile};
+use crate::consume_queue::{ConsumeQueue, EncodedEnds, Holding, QueueEndsFile};
 use crate::error::{StoreError, unless_full};
 use crate::index::IndexMark;
+use crate::moment::Moment;
 use crate::queue_rebuild::QueueRebuild;
-use crate::recovery::check_queue;
+use crate::recovery::{check_queue, first_time};
 use crate::retention::{RetentionDecision, RetentionView, decide};
 use crate::state::{LogEnd, StoreState};
 use crate::store_times::SetBacks;
@@ -42,6 +44,8 @@ pub(crate) struct Maintenance {
     files: CheckpointFiles,
     /// The last checkpoint that was stored.
     stored: Mutex<Checkpoint>,
+    /// Counts checkpoints, so that each queue has its turn to be written out.
+    turn: AtomicUsize,
     /// Damaged queues that are being built again.
     rebuild: Mutex<Option<QueueRebuild>>,
 }
@@ -53,7 +57,14 @@ impl Maintenance {
         files: CheckpointFiles,
         stored: Checkpoint,
     ) -> Self {
-        Self { state, flush, files, stored: Mutex::new(stored), rebuild: Mutex::default() }
+        Self {
+            state,
+            flush,
+            files,
+            stored: Mutex::new(stored),
+            turn: AtomicUsize::new(0),
+            rebuild: Mutex::default(),
+        }
     }
 
     /// Writes the queues' newest units to their files.
@@ -72,12 +83,12 @@ impl Maintenance {
 
     /// Makes everything that is visible durable, and notes how far that is.
     pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
-        self.store_checkpoint(None, false)
+        self.store_checkpoint(&HashSet::new(), false)
     }
 
     /// The last checkpoint of a store that closes.
     pub(crate) fn last_checkpoint(&self) -> Result<(), StoreError> {
-        self.store_checkpoint(None, true)
+        self.store_checkpoint(&HashSet::new(), true)
     }
 
     /// Notes that the store is open, until the last checkpoint of a close.
@@ -91,36 +102,63 @@ impl Maintenance {
         Ok(())
     }
 
-    /// A checkpoint without the queues of one topic: their files are about to be removed, and the next start must not miss them.
-    pub(crate) fn checkpoint_without(&self, topic: &str) -> Result<(), StoreError> {
-        self.store_checkpoint(Some(topic), false)
+    /// A checkpoint without the queues of these topics: their files are about to be removed, and the next start must not miss them.
+    pub(crate) fn checkpoint_without(&self, topics: &HashSet<&str>) -> Result<(), StoreError> {
+        self.store_checkpoint(topics, false)
     }
 
-    fn store_checkpoint(&self, without: Option<&str>, is_closed: bool) -> Result<(), StoreError> {
+    /// A checkpoint of an earlier moment, up to which the log's owner has synced the log since.
+    pub(crate) fn checkpoint_at(&self, moment: Moment) -> Result<(), StoreError> {
+        self.store_moment(&mut self.stored.lock(), moment, &HashSet::new(), false)
+    }
+
+    fn store_checkpoint(&self, without: &HashSet<&str>, is_closed: bool) -> Result<(), StoreError> {
+        if self.flush.is_none() && self.state.flushed() < self.state.applied() {
+            // The log's owner stores a checkpoint when it has synced the log.
+            return Ok(());
+        }
         let mut stored = self.stored.lock();
-        let (LogEnd { position, last_record, timestamp }, mut ends) = self.state.ends();
-        ends.retain(|end| without != Some(&*end.topic));
-        let ends = EncodedEnds::new(position, &ends);
+        let (moment, ()) = Moment::of(&self.state, || ());
+        self.store_moment(&mut stored, moment, without, is_closed)
+    }
+
+    fn store_moment(
+        &self,
+        stored: &mut Checkpoint,
+        moment: Moment,
+        without: &HashSet<&str>,
+        is_closed: bool,
+    ) -> Result<(), StoreError> {
+        let Moment { log: LogEnd { position, last_record, timestamp }, log_start, .. } = moment;
+        if !self.flush_log(position)? {
+            return Ok(());
+        }
+        let (queues, ends) = moment.queues_without(without);
+        // A Java broker reads the files of a store that was closed, and nothing else.
+        let written_min = if is_closed { usize::MAX } else { self.state.config.checkpoint_queues };
+        let holding = Holding::of(&queues, &ends, written_min, self.turn.fetch_add(1, Ordering::Relaxed));
+        let ends = EncodedEnds::new(position, &ends, &holding.units);
         let mut next = Checkpoint {
             timestamp,
             position: Some(position),
             last_record,
             queues: ends.queues,
             queue_ends: ends.crc,
-            log_start: self.state.segments.start(),
+            held_since: holding.oldest.map(|oldest| self.store_time(oldest).min(timestamp)),
+            log_start,
             index: stored.index,
             is_of_group: self.state.is_of_group.load(Ordering::Acquire),
             is_damaged: false,
             is_closed,
             set_backs: SetBacks::new(self.state.set_backs.read().before(position)),
         };
-        let dirty = self.state.queues.all(|queue| queue.is_dirty());
+        holding.written.iter().try_for_each(|queue| queue.write_out())?;
         // A queue can need a sync without a new message: a recovery may have removed files that the log contradicted.
-        let is_unchanged = next == *stored && dirty.is_empty() && !self.is_index_unnoted(&stored);
-        if is_unchanged || !self.flush_log(position)? {
+        let unsynced = self.state.queues.all(|queue| queue.is_unsynced());
+        if next == *stored && unsynced.is_empty() && !self.is_index_unnoted(stored) {
             return Ok(());
         }
-        self.make_durable(&dirty)?;
+        self.sync(&unsynced)?;
         if let Some(index) = &self.state.index {
             let mark = index.persist()?;
             // If the index is incomplete, the next start builds it again from the beginning.
@@ -142,15 +180,17 @@ impl Maintenance {
             && self.state.index.as_ref().is_some_and(|index| !index.is_empty())
     }
 
-    /// Writes queues out and syncs their files.
-    fn make_durable(&self, queues: &[Arc<ConsumeQueue>]) -> Result<(), StoreError> {
+    /// The store time of the message at this position; 0 where the log cannot tell.
+    fn store_time(&self, position: u64) -> i64 {
+        let segments = &self.state.segments;
+        first_time(segments, position.max(segments.start())).ok().flatten().unwrap_or_default().max(0)
+    }
+
+    /// Syncs the files of queues.
+    fn sync(&self, queues: &[Arc<ConsumeQueue>]) -> Result<(), StoreError> {
         if queues.len() <= SYNCED_SINGLY_MAX {
-            return queues.iter().try_for_each(|queue| {
-                queue.write_out()?;
-                queue.sync()
-            });
+            return queues.iter().try_for_each(|queue| queue.sync());
         }
-        queues.iter().try_for_each(|queue| queue.write_out())?;
         self.sync_together(queues)
     }
 
@@ -312,6 +352,7 @@ impl Maintenance {
         for queue in self.state.queues.all(|_| true) {
             queue.trim(start)?;
         }
+        self.state.trimmed_to.store(start, Ordering::Release);
         self.trim_index(start)
     }
 

@@ -7,6 +7,7 @@ use disk::{Bug, planted};
 use runtime::{Next, Work};
 
 use crate::commit_log::{AppendQueue, CommitLogAppender};
+use crate::consume_queue::WRITTEN_TOGETHER;
 use crate::error::StoreError;
 use crate::maintenance::{Maintenance, SEEN_TOGETHER};
 use crate::state::StoreState;
@@ -18,12 +19,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often unused files are closed.
 const CLOSE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A queue with so many units in memory is written out before the next checkpoint. That costs a system call or three, which is much
-/// for 80,000 queues with a few units each.
-const WRITTEN_TOGETHER: usize = 512;
 /// While the log grows fast, the pause behind a checkpoint is so many times as long as the checkpoint took, up to this length. Longer
 /// pauses leave more messages to a start after a crash.
-const CHECKPOINT_REST: u32 = 3;
+const CHECKPOINT_REST: u32 = 20;
 const CHECKPOINT_REST_MAX: Duration = Duration::from_secs(3);
 
 /// The pause before the files of the next queues are checked after a start.

@@ -12,7 +12,9 @@ use runtime::Runtime;
 
 use crate::checkpoint::Checkpoint;
 use crate::commit_log::{HEAD_BYTES, LogReader, Record, UNWRITTEN_MAX, end_of, lacks_a_write};
-use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity, QueueEnd, QueueEnds, QueueTable};
+use crate::consume_queue::{
+    ConsumeQueue, ConsumeQueueUnit, Continuity, HeldUnits, Missing, QueueEnd, QueueEnds, QueueTable,
+};
 use crate::dispatch::DispatchBatch;
 use crate::error::{StoreError, unless_full};
 use crate::state::{LogEnd, StoreState};
@@ -52,6 +54,8 @@ pub(crate) struct Known<'a> {
     pub(crate) checkpoint: &'a Checkpoint,
     /// Where the queues ended at the checkpoint.
     pub(crate) ends: Option<Vec<QueueEnd>>,
+    /// The units that the checkpoint holds.
+    pub(crate) held: HeldUnits,
     /// The newest known ends, which are less certain: a Java broker may have worked on the store since.
     pub(crate) newest: QueueEnds,
     /// Whether this store writes the log itself.
@@ -76,9 +80,9 @@ pub(crate) fn find_queues(
         return Ok(Found { start, lost: known.ends.unwrap_or(newest) });
     };
     let is_trimmed = checkpoint.log_start != segments.start();
-    let missing = queues.restore(ends, is_crash, is_trimmed, is_writer)?;
+    let missing = queues.restore((ends, &known.held), is_crash, is_trimmed, is_writer)?;
     let start = Start { end, is_exact: true, durable: end.position.max(known.newest.position) };
-    if check_queues(queues, segments, is_writer, &missing, runtime)? {
+    if check_queues(queues, segments, is_writer, missing, runtime)? {
         // The newest checkpoint may be lost while the queue ends that were stored with it are not.
         let is_newer = known.newest.position > end.position;
         return Ok(Found { start, lost: if is_newer { known.newest.queues } else { Vec::new() } });
@@ -90,16 +94,16 @@ pub(crate) fn find_queues(
 }
 
 /// Checks the files of as many queues as time allows. Damaged queues are built again, see `QueueRebuild`. Returns false for a
-/// replica with damaged queues, which applies its log from the beginning. The directories of some topics are `missing`.
+/// replica with damaged queues, which applies its log from the beginning.
 fn check_queues(
     queues: &QueueTable,
     segments: &Segments,
     is_writer: bool,
-    missing: &[Arc<str>],
+    missing: Missing,
     runtime: &Runtime,
 ) -> Result<bool, StoreError> {
     // A replica that is killed after it deleted a topic may find that topic in its checkpoint; its log has the deletion once more.
-    if !missing.is_empty() && queues.topics().is_empty() {
+    if missing == Missing::All && !is_writer {
         return Ok(false);
     }
     let deadline = runtime.now() + CHECK_WITHIN;
@@ -165,7 +169,10 @@ fn search_queues(queues: &QueueTable, known: &Known<'_>) -> Result<Start, StoreE
     let from_beginning = Start { end: beginning(segments), is_exact: false, durable };
     let start = if are_lost {
         from_beginning
-    } else if !is_writer && let Some(end) = exact_start(segments, checkpoint, is_writer)? {
+    } else if !is_writer
+        && checkpoint.held_since.is_none()
+        && let Some(end) = exact_start(segments, checkpoint, is_writer)?
+    {
         Start { end, is_exact: true, durable }
     } else if checkpoint.position.is_some() || !is_writer {
         // Which units the files should have is not known any more.
@@ -270,8 +277,8 @@ fn newest_time(segments: &Segments) -> Result<Option<i64>, StoreError> {
     Ok(None)
 }
 
-/// The store time of the message that a segment begins with.
-fn first_time(segments: &Segments, start: u64) -> Result<Option<i64>, StoreError> {
+/// The store time of the message that begins at `start`, or of the next one.
+pub(crate) fn first_time(segments: &Segments, start: u64) -> Result<Option<i64>, StoreError> {
     let mut time = None;
     LogReader::new(segments, start, segments.end()).walk(&mut |record| {
         time = Some(record.store_timestamp);
@@ -411,6 +418,19 @@ pub(crate) fn continue_offsets(queues: &QueueTable, lost: &[QueueEnd]) -> Result
         }
     }
     Ok(())
+}
+
+/// Lets the queues of a replica go on where they ended at `position`, if all of their messages have expired: the log from which the
+/// queues are built again does not name them, and the other replicas know these ends.
+pub(crate) fn continue_expired(
+    state: &StoreState,
+    mut ends: Vec<QueueEnd>,
+    position: u64,
+) -> Result<(), StoreError> {
+    let log_start = state.segments.start();
+    // A topic may have been deleted behind that position. Only a log that reaches back to it says so.
+    ends.retain(|end| end.log_end <= log_start && log_start <= position);
+    continue_offsets(&state.queues, &ends)
 }
 
 /// Whether there are bytes where the log should have ended, or where its next file begins.

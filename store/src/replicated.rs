@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::commit_log::{AppendRequest, Fetched, Replication};
 use crate::consume_queue::{ConsumeQueue, QueueOffsetAssigner};
 use crate::error::StoreError;
+use crate::moment::Moment;
 use crate::store::MessageStore;
 
 impl MessageStore {
@@ -71,6 +72,18 @@ impl MessageStore {
     /// Notes that the log is on the disk up to `position` (Raft mode): checkpoints go no further.
     pub fn log_flushed(&self, position: u64) {
         self.state.flushed.fetch_max(position, Ordering::AcqRel);
+    }
+
+    /// Reads where the log and the queues end, for `checkpoint_at` (Raft mode). The owner's `stop` keeps it from applying entries from
+    /// just before that moment on; its result is returned.
+    pub fn moment<T>(&self, stop: impl FnOnce() -> T) -> (Moment, T) {
+        Moment::of(&self.state, stop)
+    }
+
+    /// Stores a checkpoint of that moment, if `log_flushed` has reached it (Raft mode). Under load the present moment is never on the
+    /// disk.
+    pub fn checkpoint_at(&self, moment: Moment) -> Result<(), StoreError> {
+        self.maintenance.checkpoint_at(moment)
     }
 
     /// Assigns the offsets of appended messages, for the leader (Raft mode).

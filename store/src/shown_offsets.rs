@@ -4,6 +4,7 @@
 //! Always true: before a message that is not on the disk is handed out, a file on the disk has a bound above its offset. Bounds are
 //! set far ahead, and the maintenance raises them before they are reached: as a rule a read compares two numbers.
 
+use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
@@ -72,12 +73,12 @@ impl ShownOffsets {
         self.replace(&mut noted, next)
     }
 
-    /// Forgets a topic that was deleted: its queues begin anew.
-    pub(crate) fn forget(&self, topic: &str) -> Result<(), StoreError> {
+    /// Forgets topics that were deleted: their queues begin anew.
+    pub(crate) fn forget(&self, topics: &HashSet<&str>) -> Result<(), StoreError> {
         let mut noted = self.noted.lock();
         let mut next = noted.clone();
-        next.shown.retain(|(known, _), _| &**known != topic);
-        next.given_out.retain(|(known, _), _| &**known != topic);
+        next.shown.retain(|(known, _), _| !topics.contains(&**known));
+        next.given_out.retain(|(known, _), _| !topics.contains(&**known));
         self.replace(&mut noted, next)
     }
 

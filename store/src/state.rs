@@ -47,6 +47,8 @@ pub(crate) struct StoreState {
     pub(crate) flushed: AtomicU64,
     /// Messages are visible up to here.
     pub(crate) applied: AtomicU64,
+    /// The start of the log to which all queues were trimmed last.
+    pub(crate) trimmed_to: AtomicU64,
     /// The used percentage of the disk when it was found too full; 0 while it is not.
     pub(crate) disk_full: AtomicU8,
     pub(crate) read_limits: RwLock<ReadLimits>,
@@ -91,6 +93,7 @@ impl StoreState {
             is_of_group: AtomicBool::new(false),
             is_index_complete: AtomicBool::new(true),
             unseen: Mutex::default(),
+            trimmed_to: AtomicU64::new(segments.start()),
             config,
             disk,
             segments,

@@ -5,7 +5,7 @@
 mod opening;
 mod unanswered;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -342,19 +342,25 @@ impl MessageStore {
     /// Deletes the queues of a topic. Its messages stay in the log until retention deletes them. Puts that are under way into these
     /// queues are refused, or, in a log that the caller writes, are the first messages of the queues that replace them.
     pub fn delete_topic(&self, topic: &str) -> Result<(), StoreError> {
-        if self.queues_of(topic).is_empty() {
+        self.delete_topics(&[topic])
+    }
+
+    /// The same for several topics, which share the two checkpoints that a deletion needs.
+    pub fn delete_topics(&self, topics: &[&str]) -> Result<(), StoreError> {
+        let doomed: HashSet<&str> = topics.iter().copied().filter(|topic| self.has_topic(topic)).collect();
+        if doomed.is_empty() {
             return Ok(());
         }
-        unless_full(self.maintenance.checkpoint_without(topic), "a checkpoint")?;
-        self.state
-            .shown
-            .iter()
-            .try_for_each(|shown| unless_full(shown.forget(topic), "the bounds of offsets"))?;
-        if self.state.queues.delete_topic(topic, self.writer.is_none())? {
-            // A recovery that begins at this checkpoint does not read the topic's messages again, which would bring the queues back.
-            self.maintenance.checkpoint()?;
+        unless_full(self.maintenance.checkpoint_without(&doomed), "a checkpoint")?;
+        if let Some(shown) = &self.state.shown {
+            unless_full(shown.forget(&doomed), "the bounds of offsets")?;
         }
-        Ok(())
+        let delete = |topic: &&str| self.state.queues.delete_topic(topic, self.writer.is_none()).map(drop);
+        // A topic that fails keeps no other one from being deleted.
+        let deleted: Vec<_> = topics.iter().filter(|topic| doomed.contains(*topic)).map(delete).collect();
+        // A recovery that begins at this checkpoint does not read the topics' messages again, which would bring the queues back.
+        let stored = self.maintenance.checkpoint();
+        deleted.into_iter().chain([stored]).collect()
     }
 
     /// All queues.
@@ -387,9 +393,7 @@ impl MessageStore {
     /// Deletes the queues of all topics for which `is_used` is false, and returns these topics.
     pub fn delete_unused_topics(&self, is_used: &dyn Fn(&str) -> bool) -> Result<Vec<Arc<str>>, StoreError> {
         let unused: Vec<_> = self.topics().into_iter().filter(|topic| !is_used(topic)).collect();
-        for topic in &unused {
-            self.delete_topic(topic)?;
-        }
+        self.delete_topics(&unused.iter().map(|topic| &**topic).collect::<Vec<_>>())?;
         Ok(unused)
     }
 

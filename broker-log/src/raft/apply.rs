@@ -4,6 +4,7 @@
 //! durable consume queues, and an entry that the queues already contain is not applied to them twice.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use disk::Segments;
 use parking_lot::Mutex;
@@ -34,6 +35,7 @@ pub(super) struct Applier {
     /// Held while an entry is applied, and for the moment in which the tables are frozen.
     applied: Mutex<Option<Mark>>,
     durable: Mutex<Option<Mark>>,
+    saved_bytes: AtomicUsize,
 }
 
 impl Applier {
@@ -64,7 +66,16 @@ impl Applier {
             mark = Some(Mark { index: saved.index, position: saved.position });
         }
         let (applied, durable) = (Mutex::new(mark), Mutex::new(mark));
-        Ok(Arc::new(Self { store, segments, tables, file, owner, applied, durable }))
+        Ok(Arc::new(Self {
+            store,
+            segments,
+            tables,
+            file,
+            owner,
+            applied,
+            durable,
+            saved_bytes: AtomicUsize::new(0),
+        }))
     }
 
     /// The entry behind which a start continues.
@@ -75,22 +86,28 @@ impl Applier {
     /// Makes everything applied so far durable, so that a restart continues after it.
     pub(super) fn save(&self) -> Result<(), SinkError> {
         let mut durable = self.durable.lock();
-        let (mark, tables) = {
-            let applied = self.applied.lock();
-            let Some(mark) = *applied else { return Ok(()) };
-            if *durable == Some(mark) {
-                return Ok(());
-            }
-            (mark, self.tables.freeze())
-        };
+        if *self.applied.lock() == *durable {
+            return Ok(());
+        }
+        let (moment, applied) = self.store.moment(|| self.applied.lock());
+        let Some(mark) = *applied else { return Ok(()) };
+        let tables = self.tables.freeze();
+        drop(applied);
         // The checkpoint may only claim what is on this disk, whatever the flush mode of the group.
         let from = durable.map_or(self.segments.start(), |mark| mark.position).max(self.segments.start());
         self.segments.sync(from, mark.position)?;
         self.store.log_flushed(mark.position);
-        self.store.checkpoint()?;
-        self.file.save(mark.index, mark.position, |out| tables.encode_to(out))?;
+        self.store.checkpoint_at(moment)?;
+        self.file.save(mark.index, mark.position, |out| {
+            tables.encode_to(out).inspect(|()| self.saved_bytes.store(out.len(), Relaxed))
+        })?;
         *durable = Some(mark);
         Ok(())
+    }
+
+    /// The size of the tables at the last save.
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.saved_bytes.load(Relaxed)
     }
 
     /// Updates the copies of the tables, so that their backlog does not grow between two saves.
@@ -159,9 +176,7 @@ impl Applier {
     fn restore(&self, restore: &Restore<'_>) -> Result<(), SinkError> {
         let mut applied = self.applied.lock();
         tracing::info!(index = restore.last.index, first = restore.first_position, "taking over a snapshot");
-        for topic in self.store.topics() {
-            self.store.delete_topic(&topic)?;
-        }
+        self.store.delete_unused_topics(&|_| false)?;
         let ends = snapshot::restore_snapshot(&self.tables, restore.state)?;
         self.owner.topics_changed();
         self.store.apply_log(restore.first_position, restore.next_position, &|entry| {

@@ -21,6 +21,12 @@ const TICK: Duration = Duration::from_millis(100);
 const SAVE_PERIOD: Duration = Duration::from_secs(2);
 /// Saving takes at most this fraction of the time (1/20): large tables are saved less often.
 const SAVING_PART: u32 = 20;
+/// A save that only waits for a busy disk may take a third of the time, beyond this pause: a restart applies the messages since the last
+/// save again.
+const SAVE_PAUSE_MAX: Duration = Duration::from_secs(3);
+const WAITING_PART: u32 = 3;
+/// The bytes of tables that are encoded in a twentieth of a second.
+const ENCODED_BYTES: f64 = 2e6;
 
 /// Starts the tasks.
 pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
@@ -73,9 +79,15 @@ async fn keep_saving(replica: Arc<RaftReplica>) {
             tracing::error!(%error, "the tables were not saved; the log has them");
         }
         if is_due {
-            due = began + (replica.runtime.now() - began) * SAVING_PART;
+            due = began + save_pause(replica.runtime.now() - began, replica.applier.saved_bytes());
         }
     }
+}
+
+/// The time from the beginning of one save to that of the next.
+fn save_pause(took: Duration, table_bytes: usize) -> Duration {
+    let for_tables = Duration::from_secs_f64(table_bytes as f64 / ENCODED_BYTES);
+    (took * SAVING_PART).min(SAVE_PAUSE_MAX.max(took * WAITING_PART).max(for_tables))
 }
 
 /// Holds a new leader until the topics and groups exist that every broker has. Before that a client would learn that its topic
@@ -228,5 +240,19 @@ fn log_leadership(leadership: &Leadership) {
         }
         Leadership::Leaderless { term } => tracing::info!(term, "this replica knows of no leader"),
         Leadership::Copies => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_tables_are_saved_rarely_and_a_busy_disk_delays_the_next_save_little() {
+        let pause_ms = |took_ms, bytes| save_pause(Duration::from_millis(took_ms), bytes).as_millis();
+        assert_eq!(pause_ms(5, 10_000), 100);
+        assert_eq!(pause_ms(800, 10_000), 3_000);
+        assert_eq!(pause_ms(2_000, 10_000), 6_000);
+        assert_eq!(pause_ms(2_000, 100_000_000), 40_000);
     }
 }

@@ -34,6 +34,8 @@ pub struct Scenario {
     pub body_bytes: usize,
     /// Whether old messages may be deleted while the run goes on.
     pub expires: bool,
+    /// Whether checkpoints hold units of queues, as they do on a broker with thousands of queues.
+    pub holds_units: bool,
     /// The faults.
     pub faults: Vec<Planned>,
 }
@@ -63,12 +65,25 @@ impl Scenario {
             Fault::Purge => expires,
             _ => true,
         });
-        Self { seed, shape, name_servers, workload, is_administered, body_bytes, expires, faults }
+        let holds_units = dice.fork("checkpoints").chance(50);
+        Self {
+            seed,
+            shape,
+            name_servers,
+            workload,
+            is_administered,
+            body_bytes,
+            expires,
+            holds_units,
+            faults,
+        }
     }
 
     /// The keys of all brokers, beside those that depend on the kind of cluster.
     pub(super) fn keys(&self) -> Vec<(&'static str, String)> {
-        if self.expires { vec![("fileReservedTime", "0".to_owned())] } else { Vec::new() }
+        let expiry = self.expires.then(|| ("fileReservedTime", "0".to_owned()));
+        let held = self.holds_units.then(|| ("flushConsumeQueuesPerCheckpoint", "1".to_owned()));
+        expiry.into_iter().chain(held).collect()
     }
 }
 

@@ -17,7 +17,7 @@ use super::log_reader::{Found, LogReader};
 use super::put::{Done, PutResult, PutStatus};
 use super::record::Record;
 use crate::config::FlushDiskType;
-use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity, QueueEnd};
+use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity};
 use crate::dispatch::DispatchBatch;
 use crate::error::StoreError;
 use crate::hooks::Arrival;
@@ -147,10 +147,10 @@ impl GroupCommit {
 }
 
 impl StoreState {
-    /// Where the visible log ends, and where the queues do at the same moment.
-    pub(crate) fn ends(&self) -> (LogEnd, Vec<QueueEnd>) {
+    /// Runs `action` with the end of the visible log. No message becomes visible meanwhile.
+    pub(crate) fn at_end<T>(&self, action: impl FnOnce(LogEnd) -> T) -> T {
         let end = self.group_commit.applying.lock();
-        (*end, self.queues.ends())
+        action(*end)
     }
 
     /// Makes visible what the flush mode confirms, in order, and answers the puts.

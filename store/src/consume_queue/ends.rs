@@ -9,10 +9,13 @@ use std::sync::Arc;
 
 use disk::{Disk, bak_path, read_whole, replace_file};
 
+use super::held::HeldUnits;
 use crate::error::StoreError;
 
 /// "TRIQEND" and the version of the format; the log's position follows.
 const MAGIC: [u8; 8] = *b"TRIQEND2";
+/// The same with held units, whose length and bytes follow the position. A store that was closed has none.
+const MAGIC_HELD: [u8; 8] = *b"TRIQEND3";
 /// The same without a position.
 const MAGIC_OLD: [u8; 8] = *b"TRIQEND1";
 /// Queue id, first kept offset, end, and where the last message ends in the log.
@@ -38,6 +41,10 @@ pub(crate) struct QueueEnds {
     /// The log was on the disk up to this position.
     pub(crate) position: u64,
     pub(crate) queues: Vec<QueueEnd>,
+    /// The newest units of queues whose files end earlier.
+    pub(crate) held: HeldUnits,
+    /// The checksum of the file.
+    pub(crate) crc: u32,
 }
 
 /// The file.
@@ -82,10 +89,15 @@ pub(crate) struct EncodedEnds {
 
 impl EncodedEnds {
     /// Topics follow one another, each with its queues: length and bytes of the name, count of queues, the queues.
-    pub(crate) fn new(position: u64, ends: &[QueueEnd]) -> Self {
-        let mut bytes = Vec::with_capacity(MAGIC.len() + 8 + ends.len() * (ENTRY_BYTES + 8) + CRC_BYTES);
-        bytes.extend_from_slice(&MAGIC);
+    pub(crate) fn new(position: u64, ends: &[QueueEnd], HeldUnits(held): &HeldUnits) -> Self {
+        let head_bytes = MAGIC.len() + 2 * 8 + held.len();
+        let mut bytes = Vec::with_capacity(head_bytes + ends.len() * (ENTRY_BYTES + 8) + CRC_BYTES);
+        bytes.extend_from_slice(if held.is_empty() { &MAGIC } else { &MAGIC_HELD });
         bytes.extend_from_slice(&position.to_be_bytes());
+        if !held.is_empty() {
+            bytes.extend_from_slice(&(held.len() as u64).to_be_bytes());
+            bytes.extend_from_slice(held);
+        }
         for queues in ends.chunk_by(|left, right| left.topic == right.topic) {
             let topic = queues[0].topic.as_bytes();
             bytes.extend_from_slice(&(topic.len() as u32).to_be_bytes());
@@ -110,10 +122,14 @@ fn decode(bytes: &[u8], wanted: Option<u32>) -> Option<QueueEnds> {
     if wanted.is_some_and(|wanted| wanted != crc) || crc32fast::hash(content) != crc {
         return None;
     }
-    let (position, mut rest) = match content.strip_prefix(&MAGIC) {
-        Some(mut rest) => (take_long(&mut rest)?, rest),
-        None => (0, content.strip_prefix(&MAGIC_OLD)?),
+    let (magic, mut rest) = content.split_first_chunk()?;
+    let (position, held_bytes) = match *magic {
+        MAGIC_OLD => (0, 0),
+        MAGIC => (take_long(&mut rest)?, 0),
+        MAGIC_HELD => (take_long(&mut rest)?, take_long(&mut rest)?),
+        _ => return None,
     };
+    let held = HeldUnits(rest.split_off(..usize::try_from(held_bytes).ok()?)?.to_vec());
     let mut ends = Vec::with_capacity(rest.len() / ENTRY_BYTES);
     while !rest.is_empty() {
         let topic_len = take_word(&mut rest)? as usize;
@@ -126,7 +142,7 @@ fn decode(bytes: &[u8], wanted: Option<u32>) -> Option<QueueEnds> {
             ends.push(QueueEnd { topic: topic.clone(), queue_id, min, end, log_end });
         }
     }
-    Some(QueueEnds { position, queues: ends })
+    Some(QueueEnds { position, queues: ends, held, crc })
 }
 
 pub(super) fn take_word(rest: &mut &[u8]) -> Option<u32> {
@@ -153,7 +169,7 @@ mod tests {
     }
 
     fn store(file: &QueueEndsFile, ends: &[QueueEnd]) -> u32 {
-        let encoded = EncodedEnds::new(77, ends);
+        let encoded = EncodedEnds::new(77, ends, &HeldUnits::default());
         file.store(&encoded).unwrap();
         encoded.crc
     }
@@ -180,13 +196,13 @@ mod tests {
     fn the_ends_of_an_older_version_are_read() {
         let disk = MemDisk::new();
         let file = QueueEndsFile::new(Arc::new(disk.clone()), Path::new("/"));
-        let EncodedEnds { bytes, .. } = EncodedEnds::new(77, &[end("A", 3)]);
+        let EncodedEnds { bytes, .. } = EncodedEnds::new(77, &[end("A", 3)], &HeldUnits::default());
         let mut old = [&MAGIC_OLD[..], &bytes[16..bytes.len() - CRC_BYTES]].concat();
         let crc = crc32fast::hash(&old);
         old.extend_from_slice(&crc.to_be_bytes());
         replace_file(&disk, Path::new("/queueends"), &old).unwrap();
         let found = file.load(Some(crc)).unwrap();
-        assert_eq!(found, Some(QueueEnds { position: 0, queues: vec![end("A", 3)] }));
+        assert_eq!(found, Some(QueueEnds { queues: vec![end("A", 3)], crc, ..QueueEnds::default() }));
     }
 
     #[test]
@@ -194,6 +210,9 @@ mod tests {
         let file = QueueEndsFile::new(Arc::new(MemDisk::new()), Path::new("/"));
         assert_eq!(file.load(None).unwrap(), None);
         let crc = store(&file, &[]);
-        assert_eq!(file.load(Some(crc)).unwrap(), Some(QueueEnds { position: 77, queues: Vec::new() }));
+        assert_eq!(
+            file.load(Some(crc)).unwrap(),
+            Some(QueueEnds { position: 77, crc, ..QueueEnds::default() })
+        );
     }
 }

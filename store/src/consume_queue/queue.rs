@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::files::QueueFiles;
 use super::filter_bitmaps::FilterBitmaps;
+use super::held::WRITTEN_TOGETHER;
 use super::open_files::OpenFiles;
 use super::restoring::Unseen;
 use super::tail::Tail;
@@ -39,6 +40,8 @@ pub struct ConsumeQueue {
     pub(super) has_leftovers: AtomicBool,
     /// The files lack units, or contradict the log.
     pub(super) is_damaged: AtomicBool,
+    /// A checkpoint may say that the files end earlier than they do by now, and hold the following units itself.
+    pub(super) was_held: AtomicBool,
     pub(super) tail: RwLock<Tail>,
     /// The offset after the last visible message: `tail.end()` for readers without a lock.
     pub(super) max: AtomicU64,
@@ -83,6 +86,7 @@ impl ConsumeQueue {
             are_files_seen: AtomicBool::new(false),
             has_leftovers: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
+            was_held: AtomicBool::new(false),
             tail: RwLock::default(),
             max: AtomicU64::new(0),
             min: AtomicU64::new(0),
@@ -276,9 +280,9 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// Whether there is something to write out or to sync.
-    pub(crate) fn is_dirty(&self) -> bool {
-        !self.is_deleted() && (self.unwritten() > 0 || self.unseen_files.is_unsynced())
+    /// Whether something was written out and not synced since.
+    pub(crate) fn is_unsynced(&self) -> bool {
+        !self.is_deleted() && self.unseen_files.is_unsynced()
     }
 
     /// Makes the written units durable. A disk that is too full for that has lost some of them, and cannot say which.
@@ -309,6 +313,8 @@ impl ConsumeQueue {
 
     /// Notes that the caller is about to sync everything that was written out so far.
     pub(crate) fn will_be_synced(&self) {
+        // A write that has begun would end after the sync, and count as synced.
+        let _writing = self.writing.lock();
         self.unseen_files.will_be_synced();
     }
 
@@ -375,7 +381,9 @@ impl ConsumeQueue {
             min => min?,
         };
         self.min.fetch_max(min, Ordering::AcqRel);
-        self.files()?.drop_before(min)
+        // A start needs the file that the held units follow.
+        let needed = if self.was_held.load(Ordering::Acquire) { WRITTEN_TOGETHER as u64 } else { 0 };
+        self.files()?.drop_before(min.saturating_sub(needed))
     }
 
     /// The first offset whose message lies at or after `log_start`; the queue's end when there is none.

@@ -23,13 +23,16 @@ pub(super) struct Unseen {
 pub(crate) type AskLog<'a> = dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError> + 'a;
 
 impl ConsumeQueue {
-    /// The queue as it was at a checkpoint. Its first files may be gone since if it `is_trimmed`.
-    pub(crate) fn restore(&self, known: &QueueEnd, may_be_torn: bool, is_trimmed: bool) {
+    /// The queue as it was at a checkpoint, which may have `held` its newest units. Its first files may be gone since if it
+    /// `is_trimmed`.
+    pub(super) fn restore(&self, known: &QueueEnd, held: Option<Tail>, may_be_torn: bool, is_trimmed: bool) {
         let QueueEnd { min, end, log_end, .. } = *known;
-        let first = if is_trimmed { end } else { min };
-        *self.unseen.lock() = Some(Unseen { first, end });
+        self.was_held.store(held.is_some(), Ordering::Release);
+        let tail = held.unwrap_or_else(|| Tail::at(end, log_end));
+        let first = if is_trimmed { tail.start } else { min };
+        *self.unseen.lock() = Some(Unseen { first, end: tail.start });
         self.has_leftovers.store(may_be_torn, Ordering::Release);
-        *self.tail.write() = Tail::at(end, log_end);
+        *self.tail.write() = tail;
         self.known_from.store(end, Ordering::Relaxed);
         self.max.store(end, Ordering::Release);
         self.next.store(end, Ordering::Relaxed);

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use disk::{Disk, DiskError};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::ends::QueueEnd;
+use super::held::HeldUnits;
 use super::open_files::OpenFiles;
 use super::queue::ConsumeQueue;
 use crate::config::StoreConfig;
@@ -32,11 +33,26 @@ type TopicQueues = BTreeMap<u32, Arc<ConsumeQueue>>;
 struct Topics {
     queues: HashMap<Arc<str>, TopicQueues>,
     names: BTreeSet<Arc<str>>,
+    /// All queues in that order, until one is added or removed. A loop over this list needs no lock, and finds each queue at once.
+    list: OnceLock<QueueList>,
+}
+
+/// All queues at one moment, by topic and number.
+pub(crate) type QueueList = Arc<[Arc<ConsumeQueue>]>;
+
+/// The topics of a checkpoint whose directories are gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Missing {
+    /// None, or some of those that had a directory.
+    NotAll,
+    /// All that had one: an operator has removed them.
+    All,
 }
 
 impl Topics {
     /// The queues of a topic, which exists from now on.
     fn get_or_insert(&mut self, topic: &str) -> (Arc<str>, &mut TopicQueues) {
+        self.list.take();
         let name = self.names.get(topic).cloned().unwrap_or_else(|| {
             let name: Arc<str> = Arc::from(topic);
             self.names.insert(name.clone());
@@ -48,12 +64,14 @@ impl Topics {
 
     fn remove(&mut self, topic: &str) -> Option<(Arc<str>, TopicQueues)> {
         let name = self.names.take(topic)?;
+        self.list.take();
         let queues = self.queues.remove(&name).unwrap_or_default();
         Some((name, queues))
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Arc<ConsumeQueue>> {
-        self.names.iter().filter_map(|name| self.queues.get(name)).flat_map(BTreeMap::values)
+    fn list(&self) -> QueueList {
+        let topics = self.names.iter().filter_map(|name| self.queues.get(name));
+        self.list.get_or_init(|| topics.flat_map(BTreeMap::values).cloned().collect()).clone()
     }
 }
 
@@ -118,37 +136,41 @@ impl QueueTable {
         Ok(count)
     }
 
-    /// Restores the queues as they were at a checkpoint, without reading their files. Returns the topics that have no directory;
-    /// they are left out unless `are_kept`. `is_trimmed` says that the log has deleted messages since, and the queues their files.
+    /// Restores the queues as they were at a checkpoint, without reading their files. Topics whose directories are gone are left out
+    /// unless `are_kept`. `is_trimmed` says that the log has deleted messages since, and the queues their files.
     pub(crate) fn restore(
         &self,
-        ends: &[QueueEnd],
+        (ends, held): (&[QueueEnd], &HeldUnits),
         may_be_torn: bool,
         is_trimmed: bool,
         are_kept: bool,
-    ) -> Result<Vec<Arc<str>>, StoreError> {
+    ) -> Result<Missing, StoreError> {
         let failed = |error| DiskError::io("list", &self.directory, error);
         self.disk.create_dir_all(&self.directory).map_err(failed)?;
         let found = self.disk.list(&self.directory).map_err(failed)?;
         let found: HashSet<&str> = found.iter().map(|entry| entry.name.as_str()).collect();
-        let mut missing = Vec::new();
+        let (mut tails, mut number) = (held.tails(ends).peekable(), 0);
+        let (mut with_files, mut missing) = (0, 0);
         let mut topics = self.topics.write();
         for of_topic in ends.chunk_by(|left, right| left.topic == right.topic) {
             let topic = &of_topic[0].topic;
-            if !found.contains(&**topic) {
-                missing.push(topic.clone());
-                if !are_kept {
-                    continue;
-                }
-            }
-            let (topic, queues) = topics.get_or_insert(topic);
+            let mut restored = TopicQueues::new();
             for end in of_topic {
+                let held = tails.next_if(|(of, _)| *of == number).map(|(_, tail)| tail);
                 let queue = self.make(topic.clone(), end.queue_id);
-                queue.restore(end, may_be_torn, is_trimmed);
-                queues.insert(end.queue_id, Arc::new(queue));
+                queue.restore(end, held, may_be_torn, is_trimmed);
+                restored.insert(end.queue_id, Arc::new(queue));
+                number += 1;
+            }
+            let has_files = restored.values().any(|queue| queue.tail.read().start > 0);
+            let is_missing = has_files && !found.contains(&**topic);
+            with_files += usize::from(has_files);
+            missing += usize::from(is_missing);
+            if are_kept || !is_missing {
+                topics.get_or_insert(topic).1.append(&mut restored);
             }
         }
-        Ok(missing)
+        Ok(if missing > 0 && missing == with_files { Missing::All } else { Missing::NotAll })
     }
 
     /// Forgets all queues, and removes their files.
@@ -161,10 +183,9 @@ impl QueueTable {
         Ok(removed.map_err(|error| DiskError::io("remove", &self.directory, error))?)
     }
 
-    /// Where the queues end that have, or had, messages.
-    pub(crate) fn ends(&self) -> Vec<QueueEnd> {
-        let topics = self.topics.read();
-        topics.iter().filter(|queue| queue.max_offset() > 0).map(|queue| queue.known_end()).collect()
+    /// All queues. The list stays the same object until a queue is added or removed.
+    pub(crate) fn list(&self) -> QueueList {
+        self.topics.read().list()
     }
 
     pub(crate) fn find(&self, topic: &str, queue_id: u32) -> Option<Arc<ConsumeQueue>> {
@@ -200,7 +221,7 @@ impl QueueTable {
 
     /// All queues for which `wanted` holds, by topic and number.
     pub(crate) fn all(&self, wanted: impl Fn(&ConsumeQueue) -> bool) -> Vec<Arc<ConsumeQueue>> {
-        self.topics.read().iter().filter(|queue| wanted(queue)).cloned().collect()
+        self.list().iter().filter(|queue| wanted(queue)).cloned().collect()
     }
 
     /// Removes a topic's queues and their files. Returns whether there were any. A thread that wants the topic again waits
@@ -253,9 +274,7 @@ impl QueueTable {
 
     /// Closes files that were not used since the last call, and forgets filters that no consumer uses.
     pub(crate) fn close_unused(&self, now: Instant) {
-        for queue in self.all(|_| true) {
-            queue.close_unused(now);
-        }
+        self.list().iter().for_each(|queue| queue.close_unused(now));
     }
 
     /// Whether no more files may stay open.

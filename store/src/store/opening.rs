@@ -66,11 +66,21 @@ impl MessageStore {
         }
         let queue_ends = QueueEndsFile::new(disk.clone(), &config.root);
         let queues = QueueTable::new(disk.clone(), &config);
-        let ends = checkpoint.position.map(|_| queue_ends.load(Some(checkpoint.queue_ends))).transpose()?;
-        let newest = queue_ends.load(None)?.unwrap_or_default();
-        let ends = ends.flatten().map(|ends| ends.queues);
-        let checkpoint_ends = ends.clone().filter(|_| !is_writer && !checkpoint.is_damaged);
-        let known = Known { segments: &segments, checkpoint: &checkpoint, ends, newest, is_writer, is_crash };
+        let mut newest = queue_ends.load(None)?;
+        let (ends, held) = match &mut newest {
+            _ if checkpoint.position.is_none() => None,
+            Some(newest) if newest.crc == checkpoint.queue_ends => {
+                Some((newest.queues.clone(), std::mem::take(&mut newest.held)))
+            }
+            _ => queue_ends.load(Some(checkpoint.queue_ends))?.map(|ends| (ends.queues, ends.held)),
+        }
+        .unzip();
+        let (newest, held) = (newest.unwrap_or_default(), held.unwrap_or_default());
+        let ends_position =
+            checkpoint.position.map_or(newest.position, |position| position.min(newest.position));
+        let checkpoint_ends = ends.as_ref().filter(|_| !is_writer && !checkpoint.is_damaged).cloned();
+        let known =
+            Known { segments: &segments, checkpoint: &checkpoint, ends, held, newest, is_writer, is_crash };
         let Found { start, lost } = recovery::find_queues(&queues, known, &hooks.runtime)?;
         let (index, is_index_whole) = if config.index_enabled {
             let (root, log_end) = (&config.root, start.end.position);
@@ -89,6 +99,7 @@ impl MessageStore {
         let state = Arc::new(state);
         if start.is_exact {
             *state.set_backs.write() = checkpoint.set_backs.clone();
+            state.trimmed_to.store(checkpoint.log_start, Ordering::Release);
         }
         state.is_of_group.store(checkpoint.is_of_group, Ordering::Release);
         make_abort(&*disk, &abort)?;
@@ -103,6 +114,7 @@ impl MessageStore {
             // The log's owner applies what follows.
             if !start.is_exact {
                 *state.checkpoint_ends.lock() = checkpoint.position.zip(checkpoint_ends);
+                recovery::continue_expired(&state, lost, ends_position)?;
             }
             start.end
         };

@@ -14,6 +14,11 @@ type Answer = Receiver<Result<PutResult, StoreError>>;
 /// Queue, offset and body of every acknowledged message.
 type Kept = BTreeMap<(u32, u64), Vec<u8>>;
 
+/// With every second seed the checkpoints hold the units of two queues of three.
+fn rig_of(flush: FlushDiskType, seed: u64) -> Rig {
+    if seed.is_multiple_of(2) { Rig::new(flush) } else { Rig::holding_units(flush) }
+}
+
 /// Puts a few messages of varied sizes and collects the acknowledged ones; the disk may fail meanwhile.
 fn work(rig: &Rig, round: u64, count: u64, kept: &mut Kept) {
     let mut waiting: Vec<(u32, Vec<u8>, Answer)> = Vec::new();
@@ -77,7 +82,7 @@ fn check(rig: &Rig, kept: &mut Kept, must_keep: bool, context: &str) {
 #[test]
 fn sync_flush_keeps_what_it_acknowledged_whenever_the_power_goes() {
     for seed in 0..150 {
-        let mut rig = Rig::new(FlushDiskType::Sync);
+        let mut rig = rig_of(FlushDiskType::Sync, seed);
         let mut kept = Kept::new();
         for round in 0..4 {
             rig.disk.power_off_after(seed * 7 % 190 + round * 13);
@@ -91,7 +96,7 @@ fn sync_flush_keeps_what_it_acknowledged_whenever_the_power_goes() {
 #[test]
 fn async_flush_keeps_what_it_acknowledged_whenever_the_process_is_killed() {
     for seed in 0..60 {
-        let mut rig = Rig::new(FlushDiskType::Async);
+        let mut rig = rig_of(FlushDiskType::Async, seed);
         let mut kept = Kept::new();
         for round in 0..4 {
             work(&rig, round, 20 + seed % 17, &mut kept);
@@ -104,7 +109,7 @@ fn async_flush_keeps_what_it_acknowledged_whenever_the_process_is_killed() {
 #[test]
 fn async_flush_loses_only_the_end_when_the_power_goes() {
     for seed in 0..150 {
-        let mut rig = Rig::new(FlushDiskType::Async);
+        let mut rig = rig_of(FlushDiskType::Async, seed);
         let mut kept = Kept::new();
         for round in 0..4 {
             rig.disk.power_off_after(seed * 7 % 120 + round * 13);
@@ -118,7 +123,7 @@ fn async_flush_loses_only_the_end_when_the_power_goes() {
 #[test]
 fn a_power_cut_during_recovery_loses_nothing() {
     for step in 0..60 {
-        let mut rig = Rig::new(FlushDiskType::Sync);
+        let mut rig = rig_of(FlushDiskType::Sync, step);
         let mut kept = Kept::new();
         work(&rig, 0, 60, &mut kept);
         rig.disk.crash_with(step);

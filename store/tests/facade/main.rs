@@ -5,6 +5,7 @@ mod crashing;
 mod damaged_files;
 mod failing_disk;
 mod full_disk;
+mod held_units;
 mod living;
 mod log_damage;
 mod modes;

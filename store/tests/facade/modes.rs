@@ -343,6 +343,86 @@ fn on_a_raft_log_the_store_only_applies_and_goes_on_from_its_checkpoint() {
     store.close().unwrap();
 }
 
+/// Applies one entry with so many messages to each of these queues. Returns the log's end.
+fn apply_entries(segments: &Segments, store: &MessageStore, queue_ids: &[u32], count: u64) -> u64 {
+    for queue_id in queue_ids {
+        let (base, bytes) = write_entry(segments, store, store.applied(), *queue_id, count);
+        store.apply(base, &bytes).unwrap();
+    }
+    store.applied()
+}
+
+#[test]
+fn a_replica_stores_a_checkpoint_although_entries_are_applied_while_it_syncs_its_log() {
+    let rig = Rig::holding_units(FlushDiskType::Async);
+    let segments = raft_log(&rig);
+    let store = open_on(&rig, &segments);
+    let synced = apply_entries(&segments, &store, &[0, 0, 1, 2], 3);
+    let (moment, ()) = store.moment(|| ());
+    apply_entries(&segments, &store, &[0, 1, 3], 2);
+    store.log_flushed(synced);
+    store.checkpoint_at(moment).unwrap();
+    drop(store);
+    let store = open_on(&rig, &segments);
+    assert_eq!((store.applied(), [0, 1, 2, 3].map(|id| store.max_offset("T", id))), (synced, [6, 3, 3, 0]));
+}
+
+#[test]
+fn a_replica_that_has_lost_the_held_units_builds_its_queues_again() {
+    let rig = Rig::holding_units(FlushDiskType::Async);
+    let segments = raft_log(&rig);
+    let store = open_on(&rig, &segments);
+    let end = apply_entries(&segments, &store, &[0, 0, 1, 2], 3);
+    store.log_flushed(end);
+    store.checkpoint().unwrap();
+    drop(store);
+    rig.disk.remove("/raft/queueends".as_ref()).unwrap();
+    let store = open_on(&rig, &segments);
+    store.apply_log(store.applied(), end, &|_| Vec::new()).unwrap();
+    assert_eq!([0, 1, 2].map(|queue_id| store.max_offset("T", queue_id)), [6, 3, 3]);
+}
+
+/// A replica whose first segment has all messages of queue 0, and some of queue 1. Returns the log's end too.
+fn with_two_segments(rig: &Rig, segments: &Arc<Segments>) -> (Arc<MessageStore>, u64) {
+    let store = open_on(rig, segments);
+    apply_entries(segments, &store, &[0, 1], 50);
+    store.skip_to(segments.segment_bytes());
+    let end = apply_entries(segments, &store, &[1], 3);
+    store.log_flushed(end);
+    store.checkpoint().unwrap();
+    (store, end)
+}
+
+/// Its next message would stop this replica, or the others if it leads.
+#[test]
+fn a_replica_that_builds_its_queues_again_keeps_the_end_of_one_whose_messages_have_expired() {
+    let rig = Rig::new(FlushDiskType::Async);
+    let segments = raft_log(&rig);
+    let (store, end) = with_two_segments(&rig, &segments);
+    segments.drop_before(segments.segment_bytes()).unwrap();
+    store.trim_to_log().unwrap();
+    store.close().unwrap();
+    drop(store);
+    rig.disk.remove_dir_all("/raft/consumequeue".as_ref()).unwrap();
+    let store = open_on(&rig, &segments);
+    store.apply_log(store.applied(), end, &|_| Vec::new()).unwrap();
+    store.forget_deleted_topics().unwrap();
+    assert_eq!([0, 1].map(|queue_id| store.max_offset("T", queue_id)), [50, 53]);
+}
+
+#[test]
+fn files_that_expire_between_a_moment_and_its_checkpoint_are_no_damage() {
+    let rig = Rig::new(FlushDiskType::Async);
+    let segments = raft_log(&rig);
+    let (store, end) = with_two_segments(&rig, &segments);
+    let (moment, ()) = store.moment(|| ());
+    segments.drop_before(segments.segment_bytes()).unwrap();
+    store.trim_to_log().unwrap();
+    store.checkpoint_at(moment).unwrap();
+    drop(store);
+    assert_eq!(open_on(&rig, &segments).applied(), end, "no queue is built again");
+}
+
 #[test]
 fn on_a_raft_log_a_message_that_does_not_follow_its_queue_is_an_error_and_changes_nothing() {
     let rig = Rig::new(FlushDiskType::Async);

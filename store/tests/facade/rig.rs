@@ -76,6 +76,11 @@ impl Rig {
         Self::with(config)
     }
 
+    /// A store whose checkpoints write out one queue, and hold the units of the others.
+    pub fn holding_units(flush: FlushDiskType) -> Self {
+        Self::with(StoreConfig { checkpoint_queues: 1, ..Self::new(flush).config.clone() })
+    }
+
     /// A store with this configuration on an empty disk.
     pub fn with(config: StoreConfig) -> Self {
         let clock = Arc::new(HandClock(AtomicI64::new(1_000 * HOUR)));

@@ -1,0 +1,222 @@
+//! Units that a checkpoint holds itself, because their queues' files do not have them yet.
+//!
+//! Writing a queue's file costs three system calls and a page of the disk, however few units it gets. With thousands of queues a
+//! checkpoint therefore writes out only the longest ones, and stores the units of the others with the queues' ends
+//! (docs/adr/0033). Always true: the held units of a queue stand for messages, and are the last ones before its end at the checkpoint.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::ends::QueueEnd;
+use super::queue::ConsumeQueue;
+use super::tail::Tail;
+use super::unit::ConsumeQueueUnit;
+
+/// A queue with so many units in memory is written out, whatever the number of queues.
+pub(crate) const WRITTEN_TOGETHER: usize = 512;
+/// Each checkpoint writes out at least one in so many queues that have units in memory, so that an idle store soon holds none.
+const WRITTEN_PART: usize = 32;
+/// Each queue is written out once in so many checkpoints, however short it is: no unit is held until its message expires.
+const TURNS: usize = 256;
+/// A checkpoint holds at most so many units (some 50 MiB of memory), or so many for each queue if that is more.
+const HELD_MAX: usize = 2 << 20;
+const HELD_A_QUEUE: usize = 8;
+
+/// The held units of all queues, encoded. Each queue has, as LEB128 numbers: its distance from the one before in the list of ends, the
+/// count of its units, and where the message before them ends in the log. Each unit has its distance from the message before, its size,
+/// and its tags code.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct HeldUnits(pub(super) Vec<u8>);
+
+/// What a checkpoint does with the units in memory.
+#[derive(Debug, Default)]
+pub(crate) struct Holding {
+    /// The units that it holds.
+    pub(crate) units: HeldUnits,
+    /// The position of the oldest message among them.
+    pub(crate) oldest: Option<u64>,
+    /// The queues that it has to write out.
+    pub(crate) written: Vec<Arc<ConsumeQueue>>,
+}
+
+impl Holding {
+    /// Holds the units of all queues but the longest, and those whose `turn` it is. `ends` says where `queues` end, and `written_min`
+    /// how many are written out at least.
+    pub(crate) fn of(
+        queues: &[Arc<ConsumeQueue>],
+        ends: &[QueueEnd],
+        written_min: usize,
+        turn: usize,
+    ) -> Self {
+        let lengths: Vec<usize> = queues.iter().map(|queue| queue.unwritten()).collect();
+        let (mut holding, mut before) = (Self::default(), 0);
+        for (number, is_written) in choose(&lengths, written_min) {
+            let (queue, end) = (&queues[number], &ends[number]);
+            let is_written = is_written || (number + turn).is_multiple_of(TURNS);
+            let held = if is_written { None } else { queue.hold(end, number - before, &mut holding.units.0) };
+            match held {
+                Some(first) => {
+                    holding.oldest = Some(holding.oldest.map_or(first, |oldest| oldest.min(first)));
+                    before = number;
+                }
+                None => holding.written.push(Arc::clone(queue)),
+            }
+        }
+        holding
+    }
+}
+
+/// For each queue with units in memory, by the numbers of these units: its place in `lengths`, and whether it is written out.
+fn choose(lengths: &[usize], written_min: usize) -> impl Iterator<Item = (usize, bool)> {
+    // The queues of each length; afterwards, how many of them are written out.
+    let mut counts = [0; WRITTEN_TOGETHER];
+    let is_short = |length: &&usize| (1..WRITTEN_TOGETHER).contains(*length);
+    lengths.iter().filter(is_short).for_each(|length| counts[*length] += 1);
+    let waiting: usize = counts.iter().sum();
+    let units: usize = lengths.iter().filter(is_short).sum();
+    let mut queues_left = written_min.max(waiting / WRITTEN_PART);
+    let mut units_left = units.saturating_sub(HELD_MAX.max(waiting * HELD_A_QUEUE));
+    for (length, count) in counts.iter_mut().enumerate().skip(1).rev() {
+        *count = queues_left.max(units_left.div_ceil(length)).min(*count);
+        queues_left = queues_left.saturating_sub(*count);
+        units_left = units_left.saturating_sub(*count * length);
+    }
+    lengths.iter().enumerate().filter(|(_, length)| **length > 0).map(move |(number, length)| {
+        let Some(count) = counts.get_mut(*length) else { return (number, true) };
+        let is_written = *count > 0;
+        *count = count.saturating_sub(1);
+        (number, is_written)
+    })
+}
+
+impl ConsumeQueue {
+    /// Encodes the units in memory up to `end`, and returns the position of the first message. Returns `None`, and adds nothing, where
+    /// a start could not put them behind the queue's files.
+    fn hold(&self, end: &QueueEnd, distance: usize, out: &mut Vec<u8>) -> Option<u64> {
+        let tail = self.tail.read();
+        let count = usize::try_from(end.end.checked_sub(tail.start)?).ok()?;
+        let last = tail.units.get(count.checked_sub(1)?)?;
+        // A queue that begins behind offset 0 has no files before its first units are written out.
+        let follows_files = tail.start == 0 || tail.log_end_before > 0;
+        if !follows_files || last.end() != end.log_end || self.is_damaged() {
+            return None;
+        }
+        let begin = out.len();
+        [distance as u64, count as u64, tail.log_end_before].into_iter().for_each(|number| put(out, number));
+        let mut before = tail.log_end_before;
+        for unit in tail.units.range(..count) {
+            let Some(gap) = unit.physical_offset.checked_sub(before).filter(|_| unit.is_message()) else {
+                out.truncate(begin);
+                return None;
+            };
+            // A tag's hash is a signed 32-bit number: the sign goes into the lowest bit.
+            let tags = (unit.tags_code << 1 ^ unit.tags_code >> 63) as u64;
+            [gap, u64::from(unit.bytes), tags].into_iter().for_each(|number| put(out, number));
+            before = unit.end();
+        }
+        self.was_held.store(true, Ordering::Release);
+        tail.units.front().map(|unit| unit.physical_offset)
+    }
+}
+
+impl HeldUnits {
+    /// The tails of the queues that have held units, each with the queue's place in `ends`. Stops at bytes that do not fit to `ends`.
+    pub(super) fn tails<'a>(&'a self, ends: &'a [QueueEnd]) -> impl Iterator<Item = (usize, Tail)> + 'a {
+        let (mut rest, mut number) = (&self.0[..], 0_usize);
+        std::iter::from_fn(move || {
+            number = number.checked_add(usize::try_from(take(&mut rest)?).ok()?)?;
+            let (count, log_end_before) = (take(&mut rest)?, take(&mut rest)?);
+            let start = ends.get(number)?.end.checked_sub(count)?;
+            let mut units = VecDeque::with_capacity(usize::try_from(count).ok()?.min(WRITTEN_TOGETHER));
+            let mut before = log_end_before;
+            for _ in 0..count {
+                let (gap, bytes, tags) = (take(&mut rest)?, take(&mut rest)?, take(&mut rest)?);
+                let unit = ConsumeQueueUnit {
+                    physical_offset: before.checked_add(gap)?,
+                    bytes: u32::try_from(bytes).ok()?,
+                    tags_code: (tags >> 1) as i64 ^ -((tags & 1) as i64),
+                };
+                before = unit.end();
+                units.push_back(unit);
+            }
+            Some((number, Tail { units, ..Tail::at(start, log_end_before) }))
+        })
+    }
+}
+
+fn put(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+fn take(rest: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = rest.split_off_first()?;
+        number |= u64::from(byte & 0x7F) << shift;
+        if *byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::MemDisk;
+    use proptest::prelude::*;
+
+    use super::super::extending::Continuity;
+    use super::super::open_files::OpenFiles;
+    use super::*;
+
+    fn written(lengths: &[usize], written_min: usize) -> Vec<usize> {
+        choose(lengths, written_min).filter(|(_, is_written)| *is_written).map(|(number, _)| number).collect()
+    }
+
+    #[test]
+    fn the_longest_queues_are_written_out() {
+        assert_eq!(written(&[1, 0, 7, 3, 7], 4), [0, 2, 3, 4]);
+        assert_eq!(written(&[1, 0, 7, 3, 7], 2), [2, 4]);
+        assert_eq!(written(&[1, 0, 7, 3, 7], 1), [2]);
+        assert_eq!(written(&[1, WRITTEN_TOGETHER, 7, 3, 70_000], 1), [1, 2, 4]);
+        assert_eq!(written(&[1; 3_200], 1).len(), 100);
+    }
+
+    #[test]
+    fn the_held_units_have_a_limit() {
+        for (queues, length) in [(10_000, 500), (80_000, 40), (800_000, 20)] {
+            let held = (queues - written(&vec![length; queues], 1).len()) * length;
+            let limit = HELD_MAX.max(queues * HELD_A_QUEUE);
+            assert!(held <= limit && held + length > limit, "{held} units of {queues} queues");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_start_finds_the_units_that_were_held(
+            sizes in prop::collection::vec(prop::collection::vec((0..1u64 << 40, 1..1u32 << 24, any::<i64>()), 0..5), 0..8),
+        ) {
+            let mut queues = Vec::new();
+            for (queue_id, sizes) in (0..).zip(&sizes) {
+                let (disk, open_files) = (Arc::new(MemDisk::new()), Arc::new(OpenFiles::new(1)));
+                let queue = ConsumeQueue::new(disk, "/T/0".into(), 400, open_files, Arc::from("T"), queue_id);
+                for (offset, (gap, bytes, tags_code)) in (0..).zip(sizes.iter().copied()) {
+                    let unit = ConsumeQueueUnit { physical_offset: queue.log_end() + gap, bytes, tags_code };
+                    queue.extend(offset, unit, Continuity::Appended).unwrap();
+                }
+                queues.push(Arc::new(queue));
+            }
+            let ends: Vec<QueueEnd> = queues.iter().map(|queue| queue.known_end()).collect();
+            let holding = Holding::of(&queues, &ends, 0, 1);
+            let found: Vec<_> = holding.units.tails(&ends).map(|(number, tail)| (number, tail.units)).collect();
+            let all = queues.iter().map(|queue| queue.tail.read().units.clone()).enumerate();
+            prop_assert_eq!(found, all.filter(|(_, units)| !units.is_empty()).collect::<Vec<_>>());
+            prop_assert!(holding.written.is_empty());
+        }
+    }
+}
