@@ -3,7 +3,7 @@
 //! Always true:
 //! - One thread at a time writes.
 //! - A file is replaced whole, and its predecessor kept as `.bak`.
-//! - A change of topics or groups is in the file before any client sees it. Changes that arrive together share one write.
+//! - A change of topics or groups is on the disk before any client sees it: in the file, or in the journal of a large one. Changes that arrive together share one write.
 //! - A change that a full disk refuses is in force all the same. Its request fails, and the file is written as soon as the disk
 //!   accepts it.
 //! - A file never refers to messages that the disk does not have.
@@ -15,12 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use config::Config;
-use disk::{Disk, DiskError, read_or_bak, replace_file};
+use disk::{Disk, DiskError, read_or_bak};
 use parking_lot::Mutex;
 use protocol::RequestCode;
 use runtime::{Next, Runtime, Wake, Work, Worker, critical};
 use store::MessageStore;
 
+use super::journal::{Base, Journal};
 use crate::state::{Change, Effect, Keep, TableFile, TableId, Tables};
 use crate::{LogError, LogOwner, OnApplied, OperationError};
 
@@ -37,16 +38,24 @@ pub(crate) struct StateFiles {
 }
 
 struct Shared {
-    disk: Arc<dyn Disk>,
     directory: PathBuf,
     tables: Arc<Tables>,
     /// The messages that tables refer to.
     store: Arc<MessageStore>,
     waiting: Mutex<Vec<(Vec<Change>, OnApplied)>>,
-    /// For each table the number of changes that its file holds. Locked by the thread that writes.
-    saved: Mutex<BTreeMap<TableId, u64>>,
+    /// Locked by the thread that writes.
+    saved: Mutex<SavedTables>,
     /// Whether a topic or group was deleted since all files were written.
     has_deleted: AtomicBool,
+}
+
+/// What the disk has of each table.
+type SavedTables = BTreeMap<TableId, Saved>;
+
+struct Saved {
+    /// The number of changes that file and journal hold.
+    changes: u64,
+    journal: Journal,
 }
 
 impl std::fmt::Debug for Shared {
@@ -89,13 +98,23 @@ impl StateFiles {
             path: directory.clone(),
             source: Arc::new(source),
         })?;
-        for (_, file) in tables.files() {
-            load(&*disk, &directory.join(file.name()), file)?;
+        let mut saved = SavedTables::new();
+        for (id, file) in tables.files() {
+            let path = directory.join(file.name());
+            let base = load(&*disk, &path, file)?;
+            let opened = Journal::open(Arc::clone(&disk), &path, base);
+            let (journal, changes) = opened.map_err(|error| OperationError::Disk(Arc::new(error)))?;
+            for change in changes {
+                // The other tables have their own files, so the effects are dropped.
+                if let Err(error) = tables.get(id).and_then(|table| table.apply(&change)) {
+                    tracing::error!(path = %path.display(), %error, "a change of this table is left out");
+                }
+            }
+            saved.insert(id, Saved { changes: file.changes(), journal });
         }
-        let saved = tables.files().map(|(id, file)| (id, file.changes())).collect();
         let (waiting, saved) = (Mutex::default(), Mutex::new(saved));
         let has_deleted = AtomicBool::new(false);
-        let shared = Shared { disk, directory, tables, store, waiting, saved, has_deleted };
+        let shared = Shared { directory, tables, store, waiting, saved, has_deleted };
         Ok(Self { shared: Arc::new(shared), wake: Wake::default() })
     }
 
@@ -117,7 +136,7 @@ impl StateFiles {
     /// The same on the calling thread, for a broker that starts.
     pub(crate) fn change_now(&self, changes: &[Change], effects: &Effects) -> Result<(), LogError> {
         let mut saved = self.shared.saved.lock();
-        let written = self.shared.write_after(&[changes]);
+        let written = self.shared.write_after(&[changes], &mut saved);
         let applied = self.shared.apply(changes, effects);
         self.shared.note_written(&written, &mut saved);
         applied.and(written.outcome)
@@ -176,22 +195,23 @@ impl StateFiles {
     }
 }
 
-fn load(disk: &dyn Disk, path: &Path, file: &dyn TableFile) -> Result<(), OperationError> {
+/// Reads a table's file. Returns which text the table has from it.
+fn load(disk: &dyn Disk, path: &Path, file: &dyn TableFile) -> Result<Option<Base>, OperationError> {
     let is_empty = |path: &Path| {
         disk::read_whole(disk, path).is_ok_and(|text| text.is_none_or(|text| text.trim_ascii().is_empty()))
     };
     // An empty file may be more than an empty table: a power cut leaves such files where another program wrote them.
-    let read = |text: &[u8]| {
+    let read = |whole: &[u8]| {
         // Editors on Windows put a byte order mark before what they save.
-        let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
-        if text.trim_ascii().is_empty() { None } else { file.load(text).ok() }
+        let text = whole.strip_prefix(b"\xef\xbb\xbf").unwrap_or(whole);
+        if text.trim_ascii().is_empty() { None } else { file.load(text).ok().map(|_| Base::of(whole)) }
     };
     match read_or_bak(disk, path, read) {
-        Ok(_) => Ok(()),
+        Ok(base) => Ok(base),
         Err(_) if is_empty(path) && is_empty(&disk::bak_path(path)) => {
             // RocketMQ writes such files when it is killed during its first start, and accepts them.
             tracing::warn!(path = %path.display(), "this file and its copy are empty: the table begins anew");
-            Ok(())
+            Ok(None)
         }
         Err(error) => Err(OperationError::Disk(Arc::new(error))),
     }
@@ -200,22 +220,45 @@ fn load(disk: &dyn Disk, path: &Path, file: &dyn TableFile) -> Result<(), Operat
 impl Shared {
     /// Applies changes to the tables, and then their effects.
     fn apply(&self, changes: &[Change], effects: &Effects) -> Result<(), LogError> {
-        let followed = critical("a change of the tables", || self.tables.apply(changes))?;
-        if followed.iter().any(|effect| effect.deleted().is_some()) {
-            self.has_deleted.store(true, Relaxed);
-        }
-        let mut outcome = Ok(());
-        for effect in followed {
+        let mut doomed = Vec::new();
+        self.apply_keeping_queues(changes, effects, &mut doomed)?;
+        delete_queues(&effects.store, &doomed)
+    }
+
+    /// The same, except that the topics whose queues have to be deleted are added to `doomed`.
+    fn apply_keeping_queues(
+        &self,
+        changes: &[Change],
+        effects: &Effects,
+        doomed: &mut Vec<String>,
+    ) -> Result<(), LogError> {
+        for effect in critical("a change of the tables", || self.tables.apply(changes))? {
+            // Each new topic comes with a deletion of its offsets, which as a rule finds none.
+            if matches!(effect, Effect::QueuesDeleted { .. } | Effect::GroupDeleted { .. }) {
+                self.has_deleted.store(true, Relaxed);
+            }
             match effect {
-                Effect::QueuesDeleted { topic } => {
-                    let deleted = effects.store.delete_topic(&topic).map_err(LogError::from);
-                    outcome = outcome.and(deleted);
-                }
+                Effect::QueuesDeleted { topic } => doomed.push(topic),
                 Effect::GroupDeleted { .. } | Effect::OffsetsDeleted { .. } => {}
                 Effect::TopicsChanged => effects.owner.topics_changed(),
             }
         }
-        outcome
+        Ok(())
+    }
+
+    /// Applies the changes of several requests. Deletions of topics that follow each other share the store's checkpoints.
+    fn apply_all(&self, requests: &[&[Change]], effects: &Effects) -> Vec<Result<(), LogError>> {
+        let deletes =
+            |changes: &[Change]| changes.iter().any(|change| self.tables.deleted_topic(change).is_some());
+        let mut outcomes = Vec::with_capacity(requests.len());
+        for together in requests.chunk_by(|one, next| deletes(one) && deletes(next)) {
+            let mut doomed = Vec::new();
+            let apply = |changes: &&[Change]| self.apply_keeping_queues(changes, effects, &mut doomed);
+            let applied: Vec<_> = together.iter().map(apply).collect();
+            let deleted = delete_queues(&effects.store, &doomed);
+            outcomes.extend(applied.into_iter().map(|applied| applied.and_then(|()| deleted.clone())));
+        }
+        outcomes
     }
 
     /// Makes all waiting changes; a file that several of them change is written once.
@@ -226,11 +269,21 @@ impl Shared {
         }
         let changes: Vec<&[Change]> = waiting.iter().map(|(changes, _)| &changes[..]).collect();
         let mut saved = self.saved.lock();
-        let written = self.write_after(&changes);
-        let applied: Vec<_> = waiting.iter().map(|(changes, _)| self.apply(changes, effects)).collect();
+        let written = self.write_after(&changes, &mut saved);
+        let before: Vec<u64> = self.tables.files().map(|(_, file)| file.changes()).collect();
+        let applied = self.apply_all(&changes, effects);
         self.note_written(&written, &mut saved);
         // A deletion concerns several tables. After a crash no table may still hold what another one has already dropped.
-        let cleared = if self.has_deleted.swap(false, Relaxed) { self.save_all(&mut saved) } else { Ok(()) };
+        let has_deleted = self.has_deleted.swap(false, Relaxed);
+        let mut cleared = Ok(());
+        for ((id, file), before) in self.tables.files().zip(before) {
+            if (has_deleted || file.changes() != before) && saved[&id].changes != file.changes() {
+                // A failure of one file does not keep the others from being written.
+                let written = self.write(id, file, &mut saved);
+                cleared = cleared.and(written);
+            }
+        }
+        self.has_deleted.fetch_or(cleared.is_err(), Relaxed);
         drop(saved);
         for ((_, done), applied) in waiting.into_iter().zip(applied) {
             let (written, cleared) = (written.outcome.clone(), cleared.clone());
@@ -239,12 +292,12 @@ impl Shared {
     }
 
     /// Writes the files as they will be after these changes.
-    fn write_after(&self, changes: &[&[Change]]) -> Written {
+    fn write_after(&self, changes: &[&[Change]], saved: &mut SavedTables) -> Written {
         let mut written = Written { files: Vec::new(), outcome: Ok(()) };
         for (id, file) in self.tables.files().filter(|(_, file)| file.keep() == Keep::BeforeSeen) {
             let own = changes.iter().copied().flatten().filter(|change| change.table == id);
             let own: Vec<&[u8]> = own.map(|change| &change.bytes[..]).collect();
-            match self.write_file_after(file, &own) {
+            match of_table(saved, id).write_after(file, &own) {
                 Ok(true) => written.files.push(id),
                 Ok(false) => {}
                 Err(error) => written.outcome = Err(error),
@@ -253,66 +306,60 @@ impl Shared {
         written
     }
 
-    /// Returns false when the changes have no effect.
-    fn write_file_after(&self, file: &dyn TableFile, changes: &[&[u8]]) -> Result<bool, LogError> {
-        let text = if changes.is_empty() { None } else { file.text_after(changes)? };
-        if let Some(text) = &text {
-            replace_file(&*self.disk, &self.directory.join(file.name()), text)?;
-        }
-        Ok(text.is_some())
-    }
-
-    /// The changes that were written ahead are now in force: file and table agree again.
-    fn note_written(&self, written: &Written, saved: &mut BTreeMap<TableId, u64>) {
+    /// The changes that were written ahead are now in force: disk and table agree again.
+    fn note_written(&self, written: &Written, saved: &mut SavedTables) {
         for (id, file) in self.tables.files().filter(|(id, _)| written.files.contains(id)) {
-            saved.insert(id, file.changes());
+            of_table(saved, id).changes = file.changes();
         }
     }
 
-    fn write(
-        &self,
-        id: TableId,
-        file: &dyn TableFile,
-        saved: &mut BTreeMap<TableId, u64>,
-    ) -> Result<(), LogError> {
+    fn write(&self, id: TableId, file: &dyn TableFile, saved: &mut SavedTables) -> Result<(), LogError> {
         // The order matters. Changes made after the count are written again next time, and the messages that the text refers to
         // reach the disk before it.
         let (changes, text) = (file.changes(), file.text());
         if file.keep() == Keep::FromTimeToTime {
             self.store.flush()?;
         }
-        let path = self.directory.join(file.name());
-        replace_file(&*self.disk, &path, &text).map_err(|error| LogError::File(Arc::new(error)))?;
-        saved.insert(id, changes);
+        let saved = of_table(saved, id);
+        saved.journal.replace_table(&text)?;
+        saved.changes = changes;
         Ok(())
-    }
-
-    /// Writes the files of all tables that changed since they were written last.
-    fn save_all(&self, saved: &mut BTreeMap<TableId, u64>) -> Result<(), LogError> {
-        let mut outcome = Ok(());
-        for (id, file) in self.tables.files() {
-            // A failure of one file does not keep the others from being written.
-            let written = self.write_if_changed(id, file, saved);
-            outcome = outcome.and(written);
-        }
-        outcome
     }
 
     /// Writes the file of this name, if its table changed since the last write.
     fn save(&self, name: &str) -> Result<(), LogError> {
         let mut saved = self.saved.lock();
-        let file = self.tables.files().find(|(_, file)| file.name() == name);
-        file.map_or(Ok(()), |(id, file)| self.write_if_changed(id, file, &mut saved))
+        let Some((id, file)) = self.tables.files().find(|(_, file)| file.name() == name) else {
+            return Ok(());
+        };
+        let is_whole = saved[&id].changes == file.changes() && !saved[&id].journal.exists();
+        if is_whole { Ok(()) } else { self.write(id, file, &mut saved) }
     }
+}
 
-    fn write_if_changed(
-        &self,
-        id: TableId,
-        file: &dyn TableFile,
-        saved: &mut BTreeMap<TableId, u64>,
-    ) -> Result<(), LogError> {
-        if saved.get(&id) == Some(&file.changes()) { Ok(()) } else { self.write(id, file, saved) }
+impl Saved {
+    /// Puts changes on the disk that are not applied yet. Returns false when they have no effect.
+    fn write_after(&mut self, file: &dyn TableFile, changes: &[&[u8]]) -> Result<bool, LogError> {
+        if changes.is_empty() {
+            return Ok(false);
+        }
+        // A table is ahead of its journal after a full disk refused a change.
+        if self.journal.takes_changes() && self.changes == file.changes() {
+            self.journal.append(changes)?;
+            return Ok(true);
+        }
+        let Some(text) = file.text_after(changes)? else { return Ok(false) };
+        self.journal.replace_table(&text)?;
+        Ok(true)
     }
+}
+
+fn of_table(saved: &mut SavedTables, id: TableId) -> &mut Saved {
+    saved.get_mut(&id).expect("each table with a file was opened")
+}
+
+fn delete_queues(store: &MessageStore, topics: &[String]) -> Result<(), LogError> {
+    Ok(store.delete_topics(&topics.iter().map(String::as_str).collect::<Vec<_>>())?)
 }
 
 /// The files that hold changes which are not in force yet, and the first failure.

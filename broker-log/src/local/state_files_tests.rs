@@ -278,11 +278,107 @@ fn a_torn_file_gives_way_to_its_copy_and_a_lone_torn_file_is_an_error() {
             disk.open(&path, disk::OpenHow::CreateNew).unwrap().write_at(0, text).unwrap();
         }
         let table = TestTable::kept_before_seen(TableId::Topics, "topics.json");
-        load(&*disk, &path, &table).map(|()| table.len())
+        load(&*disk, &path, &table).map(|_| table.len())
     };
     let whole = opened.topics.text();
     assert_eq!(reads(&whole, b"").unwrap(), 2);
     assert_eq!(reads(b"{\"topicConfigTable\":{", &whole).unwrap(), 2);
     assert!(reads(b"{\"topicConfigTable\":{", b"{").is_err());
     assert_eq!(reads(b"", b"").unwrap(), 0, "RocketMQ leaves such files, and takes them");
+}
+
+const TOPICS: &str = "/store/config/topics.json";
+const JOURNAL: &str = "/store/config/topics.json.changes";
+
+/// Tables whose topics are too many to be written for each change.
+fn open_large(disk: &Arc<MemDisk>) -> Opened {
+    let opened = open(disk);
+    propose(&opened, &[topic(&"long".repeat(20_000))]).unwrap();
+    opened
+}
+
+fn text_of(disk: &MemDisk, path: &str) -> Option<Vec<u8>> {
+    disk::read_whole(disk, Path::new(path)).unwrap()
+}
+
+#[test]
+fn the_file_of_a_large_table_follows_its_changes_when_it_is_due_and_at_a_stop() {
+    let disk = Arc::new(MemDisk::new());
+    let opened = open_large(&disk);
+    let save = || opened.files.shared.save("topics.json").unwrap();
+    let close = || opened.files.close(&opened.effects).unwrap();
+    for (name, write) in [("T", &save as &dyn Fn()), ("U", &close)] {
+        let before = text_of(&disk, TOPICS);
+        propose(&opened, &[topic(name)]).unwrap();
+        assert_eq!(text_of(&disk, TOPICS), before);
+        assert!(open(&disk).topics.get(name).is_some());
+        write();
+        assert_eq!((text_of(&disk, TOPICS), text_of(&disk, JOURNAL)), (Some(opened.topics.text()), None));
+    }
+}
+
+#[test]
+fn a_large_table_keeps_every_answered_change_whenever_the_power_goes() {
+    for seed in 0..120 {
+        let disk = Arc::new(MemDisk::new());
+        let mut opened = open_large(&disk);
+        let mut answered = BTreeMap::new();
+        for life in 0..3 {
+            disk.power_off_after((seed + life * 17) % 40);
+            for step in 0..6 {
+                let (name, number) = (format!("T{}", step % 4), (life * 6 + step) as i64);
+                if propose(&opened, &[put(TableId::Topics, &name, number)]).is_err() {
+                    break;
+                }
+                answered.insert(name, number);
+                if step == 3 && opened.files.shared.save("topics.json").is_err() {
+                    break;
+                }
+            }
+            disk.crash_with(seed);
+            opened = open(&disk);
+            for (name, number) in &answered {
+                // A later change that failed may be there instead.
+                assert!(opened.topics.get(name) >= Some(*number), "seed {seed}, life {life}: {name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_change_that_the_journal_had_no_room_for_is_not_left_out_by_the_next_one() {
+    let disk = Arc::new(MemDisk::new());
+    let opened = open_large(&disk);
+    propose(&opened, &[topic("T")]).unwrap();
+    disk.set_capacity(Some(0));
+    assert!(propose(&opened, &[topic("U")]).is_err());
+    disk.set_capacity(None);
+    propose(&opened, &[topic("V")]).unwrap();
+    disk.crash();
+    let after = open(&disk);
+    assert_eq!(["T", "U", "V"].map(|name| after.topics.get(name)), [Some(1); 3]);
+}
+
+/// RocketMQ or an operator has written the table since the crash.
+#[test]
+fn a_journal_does_not_change_another_text_than_its_own() {
+    let disk = Arc::new(MemDisk::new());
+    propose(&open_large(&disk), &[topic("T")]).unwrap();
+    disk::replace_file(&*disk, Path::new(TOPICS), br#"{"Edited":7}"#).unwrap();
+    let opened = open(&disk);
+    assert_eq!((opened.topics.len(), opened.topics.get("Edited")), (1, Some(7)));
+    opened.files.shared.save("topics.json").unwrap();
+    assert_eq!(text_of(&disk, JOURNAL), None);
+}
+
+#[test]
+fn a_change_that_brings_the_old_text_back_is_not_undone_by_the_old_journal() {
+    let disk = Arc::new(MemDisk::new());
+    let first = open_large(&disk);
+    propose(&first, &[put(TableId::Topics, "T", 1)]).unwrap();
+    first.files.shared.save("topics.json").unwrap();
+    propose(&first, &[put(TableId::Topics, "T", 2)]).unwrap();
+    propose(&open(&disk), &[put(TableId::Topics, "T", 1)]).unwrap();
+    disk.crash();
+    assert_eq!(open(&disk).topics.get("T"), Some(1));
 }

@@ -4,7 +4,8 @@
 //! that applies the same changes in the same order whenever a snapshot needs its bytes: then the copy is locked, and the table is
 //! not. Always true: frozen tables have the bytes that the tables themselves had when they were frozen.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Debug, Formatter};
 use std::sync::{Arc, Weak};
 
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::change::{Change, StateError, decode_changes, put_changes};
 use super::table::{Effect, Table};
+use super::table_id::TableId;
 use super::tables::Tables;
 
 /// All tables of a replica, and the copies.
@@ -26,9 +28,17 @@ pub(crate) struct CopiedTables {
 #[derive(Debug)]
 struct Copies {
     /// Locked while the copies catch up or are encoded, and never by the thread that applies changes.
-    tables: Mutex<Tables>,
+    tables: Mutex<Copied>,
     /// The steps that the copies still have to do.
     behind: Mutex<VecDeque<Step>>,
+}
+
+#[derive(Debug)]
+struct Copied {
+    tables: Tables,
+    /// The tables that have not changed since they were encoded last. Their bytes are kept from the second time on: a table that
+    /// changes all the time would only take twice its memory.
+    unchanged: BTreeMap<TableId, Option<Vec<u8>>>,
 }
 
 enum Step {
@@ -73,7 +83,8 @@ impl CopiedTables {
             }
         }
         let behind = Mutex::new(VecDeque::from([Step::Restore(content)]));
-        let copies = Copies { tables: Mutex::new(Tables::new(copies)), behind };
+        let copied = Copied { tables: Tables::new(copies), unchanged: BTreeMap::new() };
+        let copies = Copies { tables: Mutex::new(copied), behind };
         Self { tables, small, copies: Arc::new(copies) }
     }
 
@@ -129,27 +140,44 @@ impl CopiedTables {
 impl Copies {
     /// Repeats the steps of the tables in their order, until `is_enough` returns true.
     fn move_on(&self, is_enough: impl Fn() -> bool) -> Result<(), StateError> {
-        let tables = self.tables.lock();
+        let Copied { tables, unchanged } = &mut *self.tables.lock();
         while !is_enough() {
             let Some(step) = self.behind.lock().pop_front() else { break };
             match step {
                 Step::Apply(mut changes) => {
                     changes.retain(|change| tables.get(change.table).is_ok());
-                    tables.apply(&changes)?;
+                    unchanged.retain(|table, _| changes.iter().all(|change| change.table != *table));
+                    if tables.apply(&changes)?.iter().any(|effect| effect.deleted().is_some()) {
+                        unchanged.clear();
+                    }
                 }
                 Step::Restore(mut snapshots) => {
                     snapshots.retain(|snapshot| tables.get(snapshot.table).is_ok());
+                    unchanged.clear();
                     tables.restore_each(&snapshots)?;
                 }
                 Step::Encode(wanted) => {
                     if let Some(wanted) = wanted.upgrade() {
-                        *wanted.lock() = Some(tables.snapshot_each());
+                        *wanted.lock() =
+                            Some(tables.all().iter().map(|table| encode(&**table, unchanged)).collect());
                     }
                 }
             }
         }
         Ok(())
     }
+}
+
+/// The bytes of a copy.
+fn encode(table: &dyn Table, unchanged: &mut BTreeMap<TableId, Option<Vec<u8>>>) -> Change {
+    let bytes = match unchanged.entry(table.id()) {
+        Entry::Occupied(kept) => kept.into_mut().get_or_insert_with(|| table.snapshot()).clone(),
+        Entry::Vacant(place) => {
+            place.insert(None);
+            table.snapshot()
+        }
+    };
+    Change { table: table.id(), bytes }
 }
 
 impl FrozenTables {
@@ -170,7 +198,7 @@ impl FrozenTables {
 mod tests {
     use super::*;
     use crate::state::TableId;
-    use crate::state::test_table::{TestTable, put};
+    use crate::state::test_table::{TestTable, delete, put};
 
     fn tables() -> Arc<Tables> {
         let table = |id| Arc::new(TestTable::kept_before_seen(id, "")) as Arc<dyn Table>;
@@ -227,5 +255,19 @@ mod tests {
         let _encoding = copies.copies.tables.lock();
         copies.apply(change(1)).unwrap();
         drop(copies.freeze());
+    }
+
+    #[test]
+    fn the_kept_bytes_of_a_table_end_with_each_change_of_it() {
+        let tables = tables();
+        let copies = CopiedTables::new(Arc::clone(&tables));
+        let (topics, offsets) = (TableId::Topics, TableId::ConsumerOffsets);
+        // The deletion of a topic changes the offsets too.
+        for change in [put(topics, "T", 1), put(offsets, "T", 5), put(offsets, "T", 6), delete(topics, "T")] {
+            copies.apply(vec![change]).unwrap();
+            (0..3).for_each(|_| assert_eq!(encoded(copies.freeze()), tables.snapshot()));
+        }
+        copies.restore(&snapshot_of_another_broker()).unwrap();
+        assert_eq!(encoded(copies.freeze()), tables.snapshot());
     }
 }

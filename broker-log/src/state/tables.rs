@@ -47,9 +47,16 @@ impl Tables {
 
     /// The topics that the changes in an entry of the log delete, without applying them.
     pub(crate) fn deleted_topics(&self, entry: &[u8]) -> Vec<String> {
-        let deleted = |change: &Change| self.get(change.table).ok()?.deleted_topic(&change.bytes);
         decode_changes(entry)
-            .map_or_else(|_| Vec::new(), |changes| changes.iter().filter_map(deleted).collect())
+            .unwrap_or_default()
+            .iter()
+            .filter_map(|change| self.deleted_topic(change))
+            .collect()
+    }
+
+    /// The topic that this change deletes, without applying it.
+    pub(crate) fn deleted_topic(&self, change: &Change) -> Option<String> {
+        self.get(change.table).ok()?.deleted_topic(&change.bytes)
     }
 
     /// Encodes all tables: the same tables give the same bytes.
@@ -57,7 +64,7 @@ impl Tables {
         encode_changes(&self.snapshot_each())
     }
 
-    pub(super) fn snapshot_each(&self) -> Vec<Change> {
+    fn snapshot_each(&self) -> Vec<Change> {
         self.tables.iter().map(|table| Change { table: table.id(), bytes: table.snapshot() }).collect()
     }
 
