@@ -82,6 +82,21 @@ pub enum Registered {
 }
 
 impl RouteTable {
+    /// Whether brokers may register only their changed topics. A deletion is not among the changes.
+    pub fn takes_changes(&self) -> bool {
+        !self.rules.delete_missing_topics
+    }
+
+    /// Whether a registration with only the changed topics continues the last one of its broker: that came over the same connection,
+    /// and the broker has its id since.
+    pub fn is_continued_by(&self, new: &Registration) -> bool {
+        let holder =
+            self.brokers.get(&new.broker_name).and_then(|broker| broker.addresses.get(&new.broker_id));
+        self.takes_changes()
+            && holder == Some(&new.broker.address)
+            && self.live.get(&new.broker).is_some_and(|live| live.connection == new.connection)
+    }
+
     /// Applies a registration.
     pub fn register(&mut self, new: Registration, now: Instant) -> Registered {
         if self.is_too_much(&new) {

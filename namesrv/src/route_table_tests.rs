@@ -455,3 +455,20 @@ impl Shown for protocol::body::ClusterInfo {
         self.broker_addr_table["broker-a"].broker_addrs.keys().copied().collect()
     }
 }
+
+#[test]
+fn changed_topics_continue_only_the_last_registration_of_their_connection_and_id() {
+    let changes =
+        |registration| Registration { topics: topics(&["New"]), data_version: version(0, 2), ..registration };
+    let mut table = table_with([broker(0, 1)]);
+    for other in
+        [Registration { connection: 7, ..broker(0, 1) }, broker(1, 1), broker(0, 2), named("b", broker(0, 1))]
+    {
+        assert!(!table.is_continued_by(&changes(other.clone())), "{other:?}");
+    }
+    assert!(table.is_continued_by(&changes(broker(0, 1))));
+    accept(&mut table, changes(broker(0, 1)));
+    assert_eq!(table.all_topics(), ["New", "T", "TBW102"]);
+    table.set_rules(RouteRules { delete_missing_topics: true, ..RouteRules::default() });
+    assert!(!table.is_continued_by(&changes(broker(0, 1))), "all other topics would be deleted");
+}

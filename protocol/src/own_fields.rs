@@ -29,3 +29,7 @@ pub const EXPIRES: &str = "expires";
 pub const OWN_CLIENTS: &str = "ownClients";
 /// In a registration: the broker is a replica of a Raft group, so that another one may stand in for id 0.
 pub const RAFT_GROUP: &str = "raftGroup";
+/// In a registration: the broker would like to register only the topics that change from now on. In the answer: it may.
+pub const TAKES_CHANGES: &str = "takesChanges";
+/// In a registration: it has only the topics that changed since the last one.
+pub const ONLY_CHANGES: &str = "onlyChanges";

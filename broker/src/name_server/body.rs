@@ -1,4 +1,5 @@
-//! The body of a registration. It has all topics, so that a restarted name server knows everything after one registration.
+//! The body of a registration. As a rule it has all topics, so that a restarted name server knows everything after one registration.
+//! A broker with many topics sends only those that changed, where the name server takes that (docs/adr/0034).
 
 use std::sync::Arc;
 
@@ -8,18 +9,30 @@ use protocol::body::{
     Body, DataVersion, RegisterBrokerBody, TopicConfig, TopicConfigAndMappingSerializeWrapper,
 };
 use protocol::perm;
+use runtime::Runtime;
 
-use crate::topic::TopicTable;
+use crate::log::Registration;
+use crate::topic::{Topic, TopicTable};
 
 /// A longer body is compressed: a frame has room for 16 MiB.
 const PLAIN_BYTES_MAX: usize = 4 << 20;
+/// So many topics are always registered together: that takes a millisecond or two.
+const FEW_TOPICS: usize = 256;
 
 /// Encodes the body, once for all name servers.
 #[derive(Debug)]
 pub(super) struct RegistrationBody {
     topics: Arc<TopicTable>,
-    /// The last body, and its version.
+    /// The last body with all topics, and its version.
     last: Mutex<Option<(DataVersion, Encoded)>>,
+}
+
+/// What a registration says besides the topics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Standing {
+    pub(super) role: Registration,
+    /// A topic permits nothing that the broker as a whole does not permit.
+    pub(super) permission: i32,
 }
 
 /// An encoded body.
@@ -27,6 +40,8 @@ pub(super) struct RegistrationBody {
 pub(super) struct Encoded {
     pub(super) bytes: Bytes,
     pub(super) is_compressed: bool,
+    /// The revision of the topics, if they are so many that later registrations should have only the changes.
+    pub(super) revision: Option<u64>,
 }
 
 impl RegistrationBody {
@@ -34,43 +49,60 @@ impl RegistrationBody {
         Self { topics, last: Mutex::default() }
     }
 
-    /// The body. A topic permits nothing that the broker as a whole does not permit. The term is a fence: a name server refuses id
-    /// 0 from an older one.
-    pub(super) fn encoded(&self, broker_permission: i32, term: Option<i64>) -> Encoded {
-        let topics = self.topics.read();
-        let version = registered_version(topics.version(), broker_permission, term);
-        let mut last = self.last.lock();
-        if let Some((_, body)) = last.as_ref().filter(|(known, _)| *known == version) {
-            return body.clone();
-        }
-        let lowered = |config: &TopicConfig| TopicConfig {
-            perm: config.perm & (broker_permission | perm::INHERIT),
-            ..config.clone()
+    /// The body with all topics.
+    pub(super) async fn whole(&self, standing: Standing, runtime: &Runtime) -> Encoded {
+        let (version, revision, all) = {
+            let topics = self.topics.read();
+            let version = registered_version(topics.version(), standing);
+            let revision = (topics.len() > FEW_TOPICS).then(|| topics.revision());
+            if let Some((_, body)) = self.last.lock().as_ref().filter(|(known, _)| *known == version) {
+                return Encoded { revision, ..body.clone() };
+            }
+            (version, revision, topics.iter().cloned().collect::<Vec<_>>())
         };
-        let configs = topics.iter().map(|topic| (topic.name().to_owned(), lowered(&topic.config)));
-        let wrapper = TopicConfigAndMappingSerializeWrapper {
-            data_version: version,
-            topic_config_table: configs.collect(),
-            ..TopicConfigAndMappingSerializeWrapper::default()
-        };
-        let body =
-            RegisterBrokerBody { topic_config_serialize_wrapper: wrapper, ..RegisterBrokerBody::default() };
-        let bytes = body.encode();
-        let is_compressed = bytes.len() > PLAIN_BYTES_MAX;
-        let bytes = if is_compressed { body.encode_compressed() } else { bytes };
-        let encoded = Encoded { bytes, is_compressed };
-        *last = Some((version, encoded.clone()));
+        let encoding = move || encode(&all, version, standing.permission, revision);
+        // 100,000 topics take a second, which a network thread does not have.
+        let encoded = if revision.is_some() { runtime.blocking(encoding).await } else { encoding() };
+        *self.last.lock() = Some((version, encoded.clone()));
         encoded
     }
+
+    /// The body with the topics that changed since this revision; `None` when they are not known any more.
+    pub(super) fn changes(&self, standing: Standing, since: u64) -> Option<Encoded> {
+        let topics = self.topics.read();
+        let changed: Vec<_> = topics.changed_since(since)?.cloned().collect();
+        let (version, revision) = (registered_version(topics.version(), standing), topics.revision());
+        drop(topics);
+        Some(encode(&changed, version, standing.permission, Some(revision)))
+    }
+}
+
+fn encode(topics: &[Arc<Topic>], version: DataVersion, permission: i32, revision: Option<u64>) -> Encoded {
+    let lowered = |config: &TopicConfig| TopicConfig {
+        perm: config.perm & (permission | perm::INHERIT),
+        ..config.clone()
+    };
+    let configs = topics.iter().map(|topic| (topic.name().to_owned(), lowered(&topic.config)));
+    let wrapper = TopicConfigAndMappingSerializeWrapper {
+        data_version: version,
+        topic_config_table: configs.collect(),
+        ..TopicConfigAndMappingSerializeWrapper::default()
+    };
+    let body =
+        RegisterBrokerBody { topic_config_serialize_wrapper: wrapper, ..RegisterBrokerBody::default() };
+    let bytes = body.encode();
+    let is_compressed = bytes.len() > PLAIN_BYTES_MAX;
+    Encoded { bytes: if is_compressed { body.encode_compressed() } else { bytes }, is_compressed, revision }
 }
 
 /// The version with which topics are registered. A name server reads the topics only if it does not know this version yet,
 /// and the table's own version does not depend on the broker's permission. So each permission changes the time stamp,
-/// and the same permission leads to the same time stamp after a restart.
-fn registered_version(topics: &DataVersion, broker_permission: i32, term: Option<i64>) -> DataVersion {
+/// and the same permission leads to the same time stamp after a restart. The term is a fence: a name server refuses id 0 from an
+/// older one.
+fn registered_version(topics: &DataVersion, standing: Standing) -> DataVersion {
     DataVersion {
-        state_version: term.unwrap_or(topics.state_version),
-        timestamp: topics.timestamp + i64::from(broker_permission),
+        state_version: standing.role.term.unwrap_or(topics.state_version),
+        timestamp: topics.timestamp + i64::from(standing.permission),
         ..*topics
     }
 }

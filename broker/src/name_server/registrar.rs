@@ -4,6 +4,7 @@
 //! Always true: a name server that does not answer delays only its own registration.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use daemon::{Shutdown, Tasks};
@@ -15,7 +16,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
 use remoting::{Connection, Handler, RemotingClient, RemotingError};
 use runtime::Runtime;
 
-use super::body::RegistrationBody;
+use super::body::{Encoded, RegistrationBody, Standing};
 use crate::config::{Identity, LiveConfig};
 use crate::log::{BrokerLog, Registration};
 use crate::topic::{RegistrationBarrier, TopicTable};
@@ -55,6 +56,18 @@ pub(crate) struct Registrar {
     parts: RegistrarParts,
     client: RemotingClient,
     body: RegistrationBody,
+    lost: Arc<Lost>,
+}
+
+/// The topics that a name server has, which takes changes of them.
+#[derive(Debug, Clone, Copy)]
+struct Known {
+    standing: Standing,
+    revision: u64,
+    /// The connections that were lost before. Behind a new one there may be another name server.
+    lost: u64,
+    /// When it gets all topics again: an operator may have changed or deleted some there.
+    whole_at: Instant,
 }
 
 /// Requests a new registration when a connection to a name server is lost: a restarted name server knows nothing about
@@ -62,6 +75,7 @@ pub(crate) struct Registrar {
 #[derive(Debug)]
 struct Lost {
     barrier: Arc<RegistrationBarrier>,
+    count: AtomicU64,
 }
 
 impl Handler for Lost {
@@ -73,6 +87,7 @@ impl Handler for Lost {
     }
 
     fn closed(&self, _connection: &Arc<Connection>) {
+        self.count.fetch_add(1, Relaxed);
         self.barrier.ask();
     }
 }
@@ -80,10 +95,14 @@ impl Handler for Lost {
 impl Registrar {
     /// Starts to register, with one task for each name server. The barrier reports completed registrations.
     pub(crate) fn start(tasks: &Tasks, parts: RegistrarParts) {
-        let lost = Arc::new(Lost { barrier: Arc::clone(&parts.barrier) });
-        let client = RemotingClient::new(parts.config.get().client_config(), parts.network.clone(), lost);
+        let lost = Arc::new(Lost { barrier: Arc::clone(&parts.barrier), count: AtomicU64::new(0) });
+        let client = RemotingClient::new(
+            parts.config.get().client_config(),
+            parts.network.clone(),
+            Arc::clone(&lost) as _,
+        );
         let body = RegistrationBody::new(Arc::clone(&parts.topics));
-        let registrar = Arc::new(Self { parts, client, body });
+        let registrar = Arc::new(Self { parts, client, body, lost });
         for (number, server) in registrar.parts.config.get().name_servers().into_iter().enumerate() {
             let registrar = Arc::clone(&registrar);
             let name = format!("register at {server}");
@@ -93,19 +112,26 @@ impl Registrar {
 
     async fn run(&self, number: usize, server: &str, shutdown: Shutdown) {
         let mut wishes = self.parts.barrier.wishes();
-        let mut silent_since = None;
+        let (mut silent_since, mut known) = (None, None);
         loop {
             wishes.mark_unchanged();
             let begun = self.parts.barrier.begin();
             let registered = tokio::select! {
                 biased;
                 () = shutdown.requested() => break,
-                registered = self.register(server) => registered,
+                registered = self.register(server, known) => registered,
             };
+            known = registered.as_ref().ok().copied().flatten();
             let is_answering = registered.is_ok();
-            self.log_reachability(server, registered, &mut silent_since);
+            self.log_reachability(server, registered.map(drop), &mut silent_since);
             self.parts.barrier.end(number, begun, is_answering);
-            let wait = if is_answering { self.period() } else { RETRY };
+            let wait = match known {
+                Some(known) => {
+                    known.whole_at.saturating_duration_since(self.parts.runtime.now()).min(self.period())
+                }
+                None if is_answering => self.period(),
+                None => RETRY,
+            };
             tokio::select! {
                 biased;
                 () = shutdown.requested() => break,
@@ -145,10 +171,44 @@ impl Registrar {
         if self.parts.log.seeks_master() { RETRY.min(period) } else { period }
     }
 
-    async fn register(&self, server: &str) -> Result<(), NotRegistered> {
+    /// Registers the changes of what the name server knows, or else all topics. Returns what it knows afterwards, if it takes changes.
+    async fn register(&self, server: &str, known: Option<Known>) -> Result<Option<Known>, NotRegistered> {
+        let runtime = &self.parts.runtime;
+        let (standing, lost) = (self.standing(), self.lost.count.load(Relaxed));
+        let known = known.filter(|known| {
+            (known.standing, known.lost) == (standing, lost) && runtime.now() < known.whole_at
+        });
+        if let Some(known) = known
+            && let Some(body) = self.body.changes(standing, known.revision)
+            && let Some(revision) = self.send(server, standing, body, true).await?
+        {
+            return Ok(Some(Known { revision, ..known }));
+        }
+        let standing = self.standing();
+        let revision = self.send(server, standing, self.body.whole(standing, runtime).await, false).await?;
+        Ok(revision.map(|revision| Known {
+            standing,
+            revision,
+            lost,
+            whole_at: runtime.now() + self.period(),
+        }))
+    }
+
+    fn standing(&self) -> Standing {
+        let permission = self.parts.config.get().broker.broker_permission;
+        Standing { role: self.parts.log.registration(), permission }
+    }
+
+    /// Sends one registration. Returns the body's revision if the name server has taken it, and takes changes of it.
+    async fn send(
+        &self,
+        server: &str,
+        standing: Standing,
+        body: Encoded,
+        is_changes: bool,
+    ) -> Result<Option<u64>, NotRegistered> {
         let (config, identity) = (self.parts.config.get(), &self.parts.identity);
-        let Registration { broker_id, term } = self.parts.log.registration();
-        let body = self.body.encoded(config.broker.broker_permission, term);
+        let Registration { broker_id, term } = standing.role;
         let header = RegisterBrokerRequestHeader {
             broker_name: (&*identity.broker).into(),
             broker_addr: (&*identity.advertised).into(),
@@ -166,13 +226,17 @@ impl Registrar {
             // Our own name servers let another replica stand in for id 0; others ignore this (docs/adr/0002).
             request.ext_fields.insert(own_fields::RAFT_GROUP, "true");
         }
+        if body.revision.is_some() {
+            let field = if is_changes { own_fields::ONLY_CHANGES } else { own_fields::TAKES_CHANGES };
+            request.ext_fields.insert(field, "true");
+        }
         let timeout = config.broker.register_timeout.duration();
         let answer = self.call(server, request, timeout).await?;
         if let Ok(known) = answer.header::<RegisterBrokerResponseHeader>() {
             let (master, ha) = (known.master_addr.as_deref(), known.ha_server_addr.as_deref());
             self.parts.log.learn_master(master.unwrap_or_default(), ha.unwrap_or_default());
         }
-        Ok(())
+        Ok(body.revision.filter(|_| answer.ext_fields.get(own_fields::TAKES_CHANGES).is_some()))
     }
 
     async fn unregister(&self, server: &str) {

@@ -3,7 +3,7 @@
 //! Always true: each change gives the table another version. A replaced topic is a new `Arc`, so that a holder of the old one sees
 //! one consistent configuration. An automatically created topic never replaces an existing one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -21,6 +21,9 @@ use crate::stats::PutCounters;
 
 /// The table's number in the log.
 const TABLE: TableId = TableId::Topics;
+
+/// How many of the topics that were added or replaced last are remembered.
+const RECENT_MAX: usize = 1_024;
 
 /// One change of the topics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -112,6 +115,10 @@ fn queues(configured: i32) -> u32 {
 pub struct Topics {
     topics: HashMap<Box<str>, Arc<Topic>>,
     version: DataVersion,
+    /// Counts the topics that this process has added or replaced.
+    revision: u64,
+    /// The names of the last of them.
+    recent: VecDeque<Box<str>>,
 }
 
 impl Topics {
@@ -138,6 +145,17 @@ impl Topics {
     /// The version of the table.
     pub fn version(&self) -> &DataVersion {
         &self.version
+    }
+
+    /// A number for `changed_since`.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The topics that were added or replaced since that revision; `None` when they are not known any more.
+    pub(crate) fn changed_since(&self, revision: u64) -> Option<impl Iterator<Item = &Arc<Topic>>> {
+        let count = usize::try_from(self.revision.checked_sub(revision)?).ok()?;
+        Some(self.recent.range(self.recent.len().checked_sub(count)?..).filter_map(|name| self.get(name)))
     }
 
     /// The topics in the form for files, slaves and tools.
@@ -171,6 +189,11 @@ impl Topics {
             if fits && known.is_none_or(|known| known.config != *config) {
                 let topic = Arc::new(Topic::new(config.clone()));
                 self.topics.insert(config.topic_name.as_str().into(), topic);
+                if self.recent.len() == RECENT_MAX {
+                    self.recent.pop_front();
+                }
+                self.recent.push_back(config.topic_name.as_str().into());
+                self.revision += 1;
                 is_changed = true;
             }
         }
@@ -186,6 +209,7 @@ impl From<TopicConfigSerializeWrapper> for Topics {
         Self {
             topics: body.topic_config_table.into_values().map(entry).collect(),
             version: body.data_version,
+            ..Self::default()
         }
     }
 }
@@ -223,7 +247,7 @@ impl TopicTable {
         let body: TopicConfigSerializeWrapper = read_file(TABLE, text)?;
         let mut topics = self.topics.write();
         let differs = topics.version != body.data_version;
-        *topics = body.into();
+        *topics = Topics { revision: topics.revision + 1, ..body.into() };
         Ok(differs)
     }
 }
@@ -257,7 +281,9 @@ impl Table for TopicTable {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        self.topics.read().body().to_json().to_vec()
+        // A change that waits for the lock keeps every send waiting too.
+        let body = self.topics.read().body();
+        body.to_json().to_vec()
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {

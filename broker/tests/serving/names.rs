@@ -1,5 +1,9 @@
 //! Registration at name servers.
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::simulated::{CLIENT, World};
 use crate::support::{NameServer, start, until};
 use protocol::body::{Body, CreateTopicListRequestBody, RegisterBrokerBody, TopicConfig};
 use protocol::header::RegisterBrokerRequestHeader;
@@ -119,4 +123,42 @@ async fn more_topics_than_a_frame_has_room_for_are_registered_compressed() {
     let body = RegisterBrokerBody::decode_for(&request.body, request.version, true).expect("a body");
     assert!(body.topic_config_serialize_wrapper.topic_config_table.len() > 20_000);
     served.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_many_topics_only_the_changed_ones_are_registered_where_the_name_server_takes_that() {
+    const MANY: usize = 300;
+    let world = World::new();
+    let (names, _server, address) = NameServer::listen_on(&world.host(CLIENT), &format!("{CLIENT}:9876"));
+    let broker = world.start(&[("namesrvAddr", &address)]).await;
+    let client = world.client();
+    // The numbers of topics in the registrations since the last call.
+    let registered = || -> Vec<usize> {
+        let body = |request: RemotingCommand| RegisterBrokerBody::decode(&request.body).expect("a body");
+        let bodies = std::mem::take(&mut *names.requests.lock()).into_iter().map(body);
+        bodies.map(|body| body.topic_config_serialize_wrapper.topic_config_table.len()).collect()
+    };
+    let create = async |names: std::ops::Range<usize>| {
+        let topic_config_list = names.map(|name| TopicConfig::new(format!("T{name}"), 1, 1, 6)).collect();
+        let body = CreateTopicListRequestBody { topic_config_list }.encode();
+        let request = RemotingCommand::request(RequestCode::UpdateAndCreateTopicList).with_body(body);
+        assert_eq!(client.call(request).await.code, 0);
+        registered()
+    };
+    let has_all = |counts: &[usize]| counts.last().is_some_and(|count| *count > MANY);
+    create(0..MANY).await;
+    assert!(has_all(&create(1_000..1_001).await), "RocketMQ's name server gets all topics");
+    names.takes_changes.store(true, Ordering::Relaxed);
+    assert!(has_all(&create(1_001..1_002).await));
+    assert_eq!(create(1_002..1_005).await.iter().sum::<usize>(), 3);
+    assert!(has_all(&create(2_000..4_000).await), "so many changes are not remembered");
+    let mut counts = Vec::new();
+    for name in 5_000..5_035 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        counts.extend(create(name..name + 1).await);
+    }
+    assert_eq!(counts.iter().filter(|count| **count > MANY).count(), 1, "all topics follow every 30 s");
+    names.takes_changes.store(false, Ordering::Relaxed);
+    assert!(has_all(&create(6_000..6_001).await), "a name server that refuses the changes gets all at once");
+    broker.stop().await.expect("it stops");
 }

@@ -17,6 +17,7 @@ use protocol::{Header, RemotingCommand, RequestCode, ResponseCode, Text, sys_fla
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use remoting::{ClientConfig, Connection, Handler, RemotingClient, Server, ServerConfig};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -439,6 +440,8 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 #[derive(Debug, Default)]
 pub struct NameServer {
     pub requests: Mutex<Vec<RemotingCommand>>,
+    /// Whether it answers that it takes registrations with only the changed topics.
+    pub takes_changes: AtomicBool,
 }
 
 /// A name server that gives slaves the address of their master.
@@ -516,8 +519,12 @@ impl NameServer {
 impl Handler for NameServer {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..) {
-            connection.send(RemotingCommand::response(ResponseCode::Success).answers(&request));
+            let mut answer = RemotingCommand::response(ResponseCode::Success).answers(&request);
+            if self.takes_changes.load(Ordering::Relaxed) {
+                answer.ext_fields.insert(protocol::own_fields::TAKES_CHANGES, "true");
+            }
             self.requests.lock().push(request);
+            connection.send(answer);
         }
     }
 }

@@ -14,7 +14,7 @@ use protocol::header::{
 use protocol::json::Json;
 use protocol::message::body_crc;
 use protocol::topic::MESSAGE_TYPE;
-use protocol::{RemotingCommand, Text};
+use protocol::{RemotingCommand, Text, own_fields};
 
 use super::{Answer, Request, success};
 use crate::error::Refusal;
@@ -46,7 +46,16 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>) -> Answer {
         let table = state.table.read();
         table.data_version(&new.broker).is_none()
     });
-    let registered = state.table.write().register(new, state.runtime.now());
+    let has_field = |name| request.command.ext_fields.get(name).is_some();
+    let is_changes = has_field(own_fields::ONLY_CHANGES);
+    let mut table = state.table.write();
+    if is_changes && !table.is_continued_by(&new) {
+        // The broker sends all of its topics next.
+        return Ok(success());
+    }
+    let takes_changes = table.takes_changes() && (is_changes || has_field(own_fields::TAKES_CHANGES));
+    let registered = table.register(new, state.runtime.now());
+    drop(table);
     match registered {
         Registered::Accepted { master, min_id_change } => {
             if first {
@@ -56,7 +65,11 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>) -> Answer {
                 );
             }
             min_id_change.iter().for_each(|change| state.notify_members(change));
-            Ok(registered_answer(state, master))
+            let mut answer = registered_answer(state, master);
+            if takes_changes {
+                answer.ext_fields.insert(own_fields::TAKES_CHANGES, "true");
+            }
+            Ok(answer)
         }
         Registered::Fenced { by } => {
             tracing::warn!(
