@@ -7,16 +7,13 @@ use daemon::Tasks;
 
 use crate::disk_watch;
 use crate::parts::BrokerParts;
-use crate::stats::{Counts, Totals};
+use crate::stats::{Counts, Span, Totals};
 
 /// How often noted consumer offsets are proposed.
 const NOTED_PERIOD: Duration = Duration::from_millis(200);
 /// How often to look for silent clients. Source: RocketMQ `ClientHousekeepingService`.
 const SILENT_CLIENTS_PERIOD: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
-const STATS_MINUTE: Duration = Duration::from_secs(10);
-const STATS_HOUR: Duration = Duration::from_secs(10 * 60);
-const STATS_DAY: Duration = Duration::from_secs(60 * 60);
 
 /// Starts all periodic work.
 pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
@@ -30,16 +27,30 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     // Messages before the end of the first second belong to the first rate.
     sample_rates(parts);
     every("rates", SECOND, sample_rates);
-    every("statistics of a minute", STATS_MINUTE, |parts| {
-        parts.stats.by_name.sample_minute(parts.runtime.unix_ms());
+    every("put times", Span::Minute.period(), |parts| {
         if let Ok(figures) = parts.store.figures() {
             parts.stats.put_latency.sample(figures.put_times_fine);
         }
     });
-    every("statistics of an hour", STATS_HOUR, |parts| {
-        parts.stats.by_name.sample_hour(parts.runtime.unix_ms());
-    });
-    every("statistics of a day", STATS_DAY, |parts| parts.stats.by_name.sample_day(parts.runtime.unix_ms()));
+    for span in [Span::Minute, Span::Hour, Span::Day] {
+        let parts = Arc::clone(parts);
+        tasks.spawn(format!("statistics: {span:?}"), move |shutdown| async move {
+            tokio::select! {
+                biased;
+                () = shutdown.requested() => {}
+                () = keep_sampling(&parts, span) => {}
+            }
+        });
+    }
+}
+
+/// Takes the snapshots of the statistics. With many topics that takes too long for a network thread.
+async fn keep_sampling(parts: &Arc<BrokerParts>, span: Span) {
+    loop {
+        tokio::time::sleep(span.period()).await;
+        let sampled = Arc::clone(parts);
+        parts.runtime.blocking(move || sampled.stats.sample(span, sampled.runtime.unix_ms())).await;
+    }
 }
 
 fn sample_rates(parts: &BrokerParts) {

@@ -41,7 +41,7 @@ pub(super) fn broker_stats(parts: &Arc<BrokerParts>, request: &Request) -> Answe
         key: header.stats_key.as_str().to_owned(),
     };
     let name = StatName::from_text(&header.stats_name).ok_or_else(unknown)?;
-    let windows = parts.stats.by_name.find(name, &header.stats_key).ok_or_else(unknown)?.windows();
+    let windows = parts.stats.windows(name, &header.stats_key).ok_or_else(unknown)?;
     let body = BrokerStatsData {
         stats_minute: stats_item(windows.minute),
         stats_hour: stats_item(windows.hour),

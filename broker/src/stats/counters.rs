@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::item::StatItem;
+use super::queue_puts::QueuePuts;
 use super::traffic::TopicTraffic;
 
 /// The statistics of messages put into one topic.
@@ -15,26 +16,7 @@ pub struct PutCounters {
     /// The sent messages, by type.
     pub traffic: Arc<TopicTraffic>,
     /// Those of the first queues; few topics have more.
-    pub queues: Box<[QueueCounters]>,
-}
-
-/// The statistics of messages put into one queue.
-#[derive(Debug)]
-pub struct QueueCounters {
-    /// QUEUE_PUT_NUMS.
-    pub messages: Arc<StatItem>,
-    /// QUEUE_PUT_SIZE.
-    pub bytes: Arc<StatItem>,
-    /// TOPIC_PUT_LATENCY.
-    pub latency: Arc<StatItem>,
-}
-
-impl QueueCounters {
-    pub(super) fn add(&self, messages: u64, bytes: u64, took_ms: u64) {
-        self.messages.add(messages, 1);
-        self.bytes.add(bytes, 1);
-        self.latency.add(took_ms, 1);
-    }
+    pub queues: Box<[Arc<QueuePuts>]>,
 }
 
 /// The statistics of one group's reads from one topic.

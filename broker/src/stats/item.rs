@@ -6,23 +6,42 @@
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
-/// The number of snapshots in a window, and their distance in milliseconds.
-#[derive(Debug, Clone, Copy)]
-struct Pace {
-    snapshots: usize,
-    apart_ms: i64,
+/// The time that a window covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Span {
+    /// The last minute.
+    Minute,
+    /// The last hour.
+    Hour,
+    /// The last day.
+    Day,
 }
 
-const MINUTE: Pace = Pace { snapshots: 7, apart_ms: 10_000 };
-const HOUR: Pace = Pace { snapshots: 7, apart_ms: 600_000 };
-const DAY: Pace = Pace { snapshots: 25, apart_ms: 3_600_000 };
+impl Span {
+    /// The time between two snapshots.
+    pub const fn period(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Minute => 10,
+            Self::Hour => 10 * 60,
+            Self::Day => 60 * 60,
+        })
+    }
 
-#[derive(Debug, Clone, Copy)]
-struct Snapshot {
-    at_ms: i64,
-    value: u64,
-    times: u64,
+    const fn snapshots(self) -> usize {
+        match self {
+            Self::Minute | Self::Hour => 7,
+            Self::Day => 25,
+        }
+    }
+}
+
+/// The sum of all values that were added, and the number of their events.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Sum {
+    pub(super) value: u64,
+    pub(super) times: u64,
 }
 
 /// The statistics of one window.
@@ -47,11 +66,39 @@ pub struct StatWindows {
     pub day: StatSummary,
 }
 
+/// For each span the snapshots with their times, oldest first. The default of a snapshot stands for nothing counted.
 #[derive(Debug, Default)]
-struct Windows {
-    minute: VecDeque<Snapshot>,
-    hour: VecDeque<Snapshot>,
-    day: VecDeque<Snapshot>,
+pub(super) struct Windows<S>([VecDeque<(i64, S)>; 3]);
+
+impl<S: Default> Windows<S> {
+    /// Adds a snapshot, and drops the one that has left the window.
+    pub(super) fn push(&mut self, span: Span, at_ms: i64, snapshot: S) {
+        let window = &mut self.0[span as usize];
+        if window.is_empty() {
+            window.reserve_exact(span.snapshots());
+            // Values from before the first snapshot belong to the window too. They are assumed to have been added since the snapshot
+            // that would have preceded it; over a shorter time the rate would be arbitrary.
+            window.push_back((at_ms - span.period().as_millis() as i64, S::default()));
+        }
+        if window.len() == span.snapshots() {
+            window.pop_front();
+        }
+        window.push_back((at_ms, snapshot));
+    }
+
+    /// The last snapshot of each window.
+    pub(super) fn newest(&self) -> impl Iterator<Item = &S> {
+        self.0.iter().filter_map(|window| window.back().map(|(_, snapshot)| snapshot))
+    }
+
+    /// The statistics of one counter of the snapshots.
+    pub(super) fn summaries(&self, sum: impl Fn(&S) -> Sum) -> StatWindows {
+        let [minute, hour, day] = self.0.each_ref().map(|window| match (window.front(), window.back()) {
+            (Some((from_ms, first)), Some((to_ms, last))) => summary(sum(first), sum(last), to_ms - from_ms),
+            _ => StatSummary::default(),
+        });
+        StatWindows { minute, hour, day }
+    }
 }
 
 /// A counter with windows. Adding is two relaxed additions.
@@ -59,7 +106,7 @@ struct Windows {
 pub struct StatItem {
     value: AtomicU64,
     times: AtomicU64,
-    windows: Mutex<Windows>,
+    windows: Mutex<Windows<Sum>>,
 }
 
 impl StatItem {
@@ -74,56 +121,22 @@ impl StatItem {
         self.value.load(Relaxed)
     }
 
-    /// Takes a snapshot for the minute window; due every 10 s.
-    pub fn sample_minute(&self, now_ms: i64) {
-        push(&mut self.windows.lock().minute, self.snapshot(now_ms), MINUTE);
-    }
-
-    /// Takes a snapshot for the hour window; due every 10 min.
-    pub fn sample_hour(&self, now_ms: i64) {
-        push(&mut self.windows.lock().hour, self.snapshot(now_ms), HOUR);
-    }
-
-    /// Takes a snapshot for the day window; due every hour.
-    pub fn sample_day(&self, now_ms: i64) {
-        push(&mut self.windows.lock().day, self.snapshot(now_ms), DAY);
+    /// Takes a snapshot; due once in the span's period.
+    pub fn sample(&self, span: Span, now_ms: i64) {
+        let sum = Sum { value: self.value.load(Relaxed), times: self.times.load(Relaxed) };
+        self.windows.lock().push(span, now_ms, sum);
     }
 
     /// The statistics of the three windows.
     pub fn windows(&self) -> StatWindows {
-        let windows = self.windows.lock();
-        StatWindows {
-            minute: summary(&windows.minute),
-            hour: summary(&windows.hour),
-            day: summary(&windows.day),
-        }
-    }
-
-    fn snapshot(&self, at_ms: i64) -> Snapshot {
-        Snapshot { at_ms, value: self.value.load(Relaxed), times: self.times.load(Relaxed) }
-    }
-}
-
-fn push(window: &mut VecDeque<Snapshot>, snapshot: Snapshot, pace: Pace) {
-    if window.is_empty() {
-        // Values from before the first snapshot belong to the window too. They are assumed to have been added since the snapshot
-        // that would have preceded it; over a shorter time the rate would be arbitrary.
-        window.push_back(Snapshot { at_ms: snapshot.at_ms - pace.apart_ms, value: 0, times: 0 });
-    }
-    window.push_back(snapshot);
-    while window.len() > pace.snapshots {
-        window.pop_front();
+        self.windows.lock().summaries(|sum| *sum)
     }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-fn summary(window: &VecDeque<Snapshot>) -> StatSummary {
-    let (Some(first), Some(last)) = (window.front(), window.back()) else {
-        return StatSummary::default();
-    };
+fn summary(first: Sum, last: Sum, span_ms: i64) -> StatSummary {
     let sum = last.value.saturating_sub(first.value);
     let times = last.times.saturating_sub(first.times);
-    let span_ms = last.at_ms - first.at_ms;
     StatSummary {
         sum,
         per_second: if span_ms > 0 { sum as f64 * 1000.0 / span_ms as f64 } else { 0.0 },
@@ -138,10 +151,10 @@ mod tests {
     #[test]
     fn a_minute_forgets_what_is_older_than_its_snapshots() {
         let item = StatItem::default();
-        item.sample_minute(0);
+        item.sample(Span::Minute, 0);
         for tick in 1..=20_i64 {
             item.add(10, 5);
-            item.sample_minute(tick * 10_000);
+            item.sample(Span::Minute, tick * 10_000);
         }
         let minute = item.windows().minute;
         assert_eq!(minute, StatSummary { sum: 60, per_second: 1.0, average: 2.0 });
@@ -153,9 +166,9 @@ mod tests {
     fn the_first_snapshot_already_shows_what_came_before_it() {
         let item = StatItem::default();
         item.add(7, 1);
-        item.sample_hour(10_000);
+        item.sample(Span::Hour, 10_000);
         assert_eq!(item.windows().hour.sum, 7);
-        item.sample_minute(10_000);
+        item.sample(Span::Minute, 10_000);
         let minute = StatSummary { sum: 7, per_second: 0.7, average: 7.0 };
         assert_eq!(item.windows().minute, minute, "per second of the ten that passed at most");
     }

@@ -6,14 +6,15 @@ mod disk_forecast;
 mod item;
 mod names;
 mod put_latency;
+mod queue_puts;
 mod table;
 mod throughput;
 mod traffic;
 
-pub use counters::{PutCounters, QueueCounters, ReadCounters};
+pub use counters::{PutCounters, ReadCounters};
 pub use day_totals::{DayTotals, Totals};
 pub use disk_forecast::DiskForecast;
-pub use item::{StatItem, StatSummary, StatWindows};
+pub use item::{Span, StatItem, StatSummary, StatWindows};
 pub use names::StatName;
 pub use put_latency::PutLatency;
 pub use table::BrokerStats;
@@ -24,6 +25,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+
+use queue_puts::{PutsByQueue, TOGETHER};
 
 /// The number of queues whose counters a topic holds directly. Counters of further queues are looked up by name, so that a topic
 /// with very many queues costs no memory for those that producers do not use.
@@ -37,6 +40,8 @@ const KEYS_MAX: usize = 200_000;
 pub struct Stats {
     /// Statistics by name and key.
     pub by_name: BrokerStats,
+    /// Those of puts into each queue.
+    by_queue: PutsByQueue,
     /// BROKER_PUT_NUMS and BROKER_GET_NUMS, held directly for the hot paths.
     put: Arc<StatItem>,
     got: Arc<StatItem>,
@@ -60,6 +65,7 @@ impl Stats {
             put: by_name.item(StatName::BrokerPutNums, cluster),
             got: by_name.item(StatName::BrokerGetNums, cluster),
             by_name,
+            by_queue: PutsByQueue::default(),
             incoming: IncomingTraffic::default(),
             disk: DiskForecast::default(),
             throughput: Throughput::default(),
@@ -83,27 +89,31 @@ impl Stats {
         counters.bytes.add(bytes, 1);
         self.put.add(messages, 1);
         let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        match counters.queues.get(queue as usize) {
-            Some(queue) => queue.add(messages, bytes, took_ms),
-            None => self.queue_counters(topic, queue).add(messages, bytes, took_ms),
-        }
-    }
-
-    fn queue_counters(&self, topic: &str, queue: u32) -> QueueCounters {
-        QueueCounters {
-            messages: self.by_name.item(StatName::QueuePutNums, &format!("{topic}@{queue}")),
-            bytes: self.by_name.item(StatName::QueuePutSize, &format!("{topic}@{queue}")),
-            latency: self.by_name.item(StatName::TopicPutLatency, &format!("{queue}@{topic}")),
+        match counters.queues.get((queue / TOGETHER) as usize) {
+            Some(puts) => puts.add(queue, messages, bytes, took_ms),
+            None => self.by_queue.of(topic, queue).add(queue, messages, bytes, took_ms),
         }
     }
 
     fn put_counters(&self, topic: &str, queues: u32) -> PutCounters {
+        let at_hand = (0..queues.min(QUEUES_AT_HAND)).step_by(TOGETHER as usize);
         PutCounters {
             messages: self.by_name.item(StatName::TopicPutNums, topic),
             bytes: self.by_name.item(StatName::TopicPutSize, topic),
             traffic: self.incoming.of(topic),
-            queues: (0..queues.min(QUEUES_AT_HAND)).map(|queue| self.queue_counters(topic, queue)).collect(),
+            queues: at_hand.map(|queue| self.by_queue.of(topic, queue)).collect(),
         }
+    }
+
+    /// The windows of a name and key, if anything was counted there.
+    pub(crate) fn windows(&self, name: StatName, key: &str) -> Option<StatWindows> {
+        self.by_name.find(name, key).map(|item| item.windows()).or_else(|| self.by_queue.windows(name, key))
+    }
+
+    /// Takes the snapshots of one span.
+    pub(crate) fn sample(&self, span: Span, now_ms: i64) {
+        self.by_name.sample(span, now_ms);
+        self.by_queue.sample(span, now_ms);
     }
 
     /// Counts a message that a group failed to consume, and that went from `topic` to the group's dead letter queue.
@@ -115,6 +125,7 @@ impl Stats {
     /// Removes the statistics of a deleted topic or group.
     pub(crate) fn forget(&self, name: &str) {
         self.by_name.forget(name);
+        self.by_queue.forget(name);
         self.incoming.forget(name);
     }
 

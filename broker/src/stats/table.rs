@@ -3,7 +3,7 @@
 //! Always true: each name has at most `limit` items. All further keys share one item that cannot be queried, so that a client that
 //! invents keys costs nothing. Hot paths keep the `Arc` of their items and do not look them up again.
 
-use crate::stats::{StatItem, StatName};
+use crate::stats::{Span, StatItem, StatName};
 use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -69,29 +69,16 @@ impl BrokerStats {
         }
     }
 
-    /// Takes the snapshots that are due every 10 s.
-    pub fn sample_minute(&self, now_ms: i64) {
-        self.for_each(|item| item.sample_minute(now_ms));
-    }
-
-    /// Takes the snapshots that are due every 10 min.
-    pub fn sample_hour(&self, now_ms: i64) {
-        self.for_each(|item| item.sample_hour(now_ms));
-    }
-
-    /// Takes the snapshots that are due every hour.
-    pub fn sample_day(&self, now_ms: i64) {
-        self.for_each(|item| item.sample_day(now_ms));
+    /// Takes the snapshots of one span.
+    pub fn sample(&self, span: Span, now_ms: i64) {
+        for items in &self.names {
+            let items: Vec<_> = items.read().values().cloned().collect();
+            items.iter().for_each(|item| item.sample(span, now_ms));
+        }
     }
 
     fn items(&self, name: StatName) -> &RwLock<Items> {
         &self.names[name as usize]
-    }
-
-    fn for_each(&self, visit: impl Fn(&StatItem)) {
-        for items in &self.names {
-            items.read().values().for_each(|item| visit(item));
-        }
     }
 }
 
@@ -103,9 +90,9 @@ mod tests {
     fn counting_under_a_name_and_key_is_found_there_and_nowhere_else() {
         let stats = BrokerStats::new(10);
         stats.add(StatName::TopicPutNums, "T", 3);
-        stats.sample_minute(0);
+        stats.sample(Span::Minute, 0);
         stats.add(StatName::TopicPutNums, "T", 4);
-        stats.sample_minute(10_000);
+        stats.sample(Span::Minute, 10_000);
         let item = stats.find(StatName::TopicPutNums, "T").expect("counted");
         assert_eq!(item.windows().minute.sum, 7);
         assert!(stats.find(StatName::TopicPutSize, "T").is_none());

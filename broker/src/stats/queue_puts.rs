@@ -1,0 +1,141 @@
+//! The statistics of puts into each queue: QUEUE_PUT_NUMS, QUEUE_PUT_SIZE and TOPIC_PUT_LATENCY.
+//!
+//! A broker may have a million queues, most of them idle. So eight queues of a topic share their windows, and snapshots that are equal
+//! share their memory.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use parking_lot::{Mutex, RwLock};
+
+use super::item::{Span, StatWindows, Sum, Windows};
+use super::names::StatName;
+
+/// How many queues are counted together: as many as a topic has by default.
+pub(super) const TOGETHER: u32 = 8;
+
+/// What is counted for a queue.
+const PUTS: usize = 0;
+const MESSAGES: usize = 1;
+const BYTES: usize = 2;
+const MILLISECONDS: usize = 3;
+type Counts<T> = [[T; 4]; TOGETHER as usize];
+
+/// The puts into some queues of one topic.
+#[derive(Debug, Default)]
+pub struct QueuePuts {
+    counts: Counts<AtomicU64>,
+    windows: Mutex<Windows<Option<Arc<Counts<u64>>>>>,
+}
+
+impl QueuePuts {
+    /// Counts one put into one of the queues.
+    pub(super) fn add(&self, queue: u32, messages: u64, bytes: u64, took_ms: u64) {
+        let counts = &self.counts[(queue % TOGETHER) as usize];
+        for (counter, value) in [(PUTS, 1), (MESSAGES, messages), (BYTES, bytes), (MILLISECONDS, took_ms)] {
+            counts[counter].fetch_add(value, Relaxed);
+        }
+    }
+
+    fn sample(&self, span: Span, now_ms: i64) {
+        let counts = self.counts.each_ref().map(|queue| queue.each_ref().map(|count| count.load(Relaxed)));
+        let mut windows = self.windows.lock();
+        let same = windows.newest().flatten().find(|newest| ***newest == counts).cloned();
+        windows.push(span, now_ms, Some(same.unwrap_or_else(|| Arc::new(counts))));
+    }
+}
+
+/// The puts into all queues.
+#[derive(Debug, Default)]
+pub struct PutsByQueue {
+    topics: RwLock<HashMap<Box<str>, TopicPuts>>,
+}
+
+/// The counters of one topic, by the number of their first queue divided by `TOGETHER`.
+type TopicPuts = BTreeMap<u32, Arc<QueuePuts>>;
+
+impl PutsByQueue {
+    /// The counters of this queue and its neighbours, created on first use.
+    pub(super) fn of(&self, topic: &str, queue: u32) -> Arc<QueuePuts> {
+        self.find(topic, queue).unwrap_or_else(|| {
+            Arc::clone(
+                self.topics.write().entry(topic.into()).or_default().entry(queue / TOGETHER).or_default(),
+            )
+        })
+    }
+
+    fn find(&self, topic: &str, queue: u32) -> Option<Arc<QueuePuts>> {
+        self.topics.read().get(topic)?.get(&(queue / TOGETHER)).cloned()
+    }
+
+    /// The windows of a name and key; `None` for other statistics, and for topics without a put.
+    pub(super) fn windows(&self, name: StatName, key: &str) -> Option<StatWindows> {
+        let (counter, (topic, queue)) = match name {
+            StatName::QueuePutNums => (MESSAGES, key.rsplit_once('@')?),
+            StatName::QueuePutSize => (BYTES, key.rsplit_once('@')?),
+            StatName::TopicPutLatency => {
+                (MILLISECONDS, key.split_once('@').map(|(queue, topic)| (topic, queue))?)
+            }
+            _ => return None,
+        };
+        let queue: u32 = queue.parse().ok()?;
+        let of_queue = |counts: &Counts<u64>| {
+            let counts = counts[(queue % TOGETHER) as usize];
+            Sum { value: counts[counter], times: counts[PUTS] }
+        };
+        let puts = self.find(topic, queue)?;
+        Some(puts.windows.lock().summaries(|counts| counts.as_deref().map(of_queue).unwrap_or_default()))
+    }
+
+    /// Takes the snapshots of one span.
+    pub(super) fn sample(&self, span: Span, now_ms: i64) {
+        let all: Vec<_> = self.topics.read().values().flat_map(BTreeMap::values).cloned().collect();
+        all.iter().for_each(|puts| puts.sample(span, now_ms));
+    }
+
+    /// Removes a deleted topic.
+    pub(super) fn forget(&self, topic: &str) {
+        self.topics.write().remove(topic);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::StatSummary;
+
+    #[test]
+    fn each_queue_has_its_own_messages_bytes_and_times() {
+        let puts = PutsByQueue::default();
+        puts.of("T", 1).add(1, 5, 500, 7);
+        puts.sample(Span::Minute, 10_000);
+        puts.of("T", 1).add(1, 3, 300, 1);
+        puts.of("T", 9).add(9, 1, 1, 1);
+        puts.sample(Span::Minute, 20_000);
+        let minute = |name, key| puts.windows(name, key).map(|windows| windows.minute);
+        let summary = |sum, per_second, average| Some(StatSummary { sum, per_second, average });
+        assert_eq!(minute(StatName::QueuePutNums, "T@1"), summary(8, 0.4, 4.0));
+        assert_eq!(minute(StatName::QueuePutSize, "T@1"), summary(800, 40.0, 400.0));
+        assert_eq!(minute(StatName::TopicPutLatency, "1@T"), summary(8, 0.4, 4.0));
+        assert_eq!(minute(StatName::QueuePutNums, "T@9"), summary(1, 0.1, 1.0));
+        assert_eq!(minute(StatName::QueuePutNums, "T@0"), summary(0, 0.0, 0.0));
+        for key in ["U@1", "T@16", "T", "T@x"] {
+            assert_eq!(minute(StatName::QueuePutNums, key), None, "{key}");
+        }
+        puts.forget("T");
+        assert_eq!(minute(StatName::QueuePutNums, "T@1"), None);
+    }
+
+    #[test]
+    fn idle_queues_keep_one_snapshot() {
+        let puts = QueuePuts::default();
+        puts.add(0, 1, 1, 1);
+        for (now_ms, span) in (0..30).zip([Span::Minute, Span::Hour, Span::Day].into_iter().cycle()) {
+            puts.sample(span, now_ms);
+        }
+        let windows = puts.windows.lock();
+        let newest = windows.newest().flatten().next().expect("a snapshot");
+        assert_eq!(Arc::strong_count(newest), 7 + 7 + 10);
+    }
+}
