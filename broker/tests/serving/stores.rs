@@ -141,6 +141,32 @@ async fn raft_stores_of_an_earlier_release_open_whole() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_stores_with_held_units_and_a_journal_open_whole() {
+    let peers = format!("n0-127.0.0.1:{}", free_port());
+    let notes = ["soon", "committed", "last", "last of all"];
+    for (store, keys, is_of_group) in [
+        (include_bytes!("../stores/classic-format2").as_slice(), CLASSIC.to_vec(), false),
+        (include_bytes!("../stores/raft-format2"), alone(&peers), true),
+    ] {
+        let directory = directory_with(store);
+        let file = |name: &str| std::fs::read(directory.path().join("store").join(name));
+        assert!(file("queueends").is_ok_and(|ends| ends.starts_with(b"TRIQEND3")));
+        assert_eq!(file("config/topics.json.changes").is_ok(), !is_of_group);
+        let served = start_in(&directory, &keys).await;
+        is_whole(&served, &notes[..3 + usize::from(is_of_group)], is_of_group).await;
+        for number in 0..20 {
+            assert_eq!(
+                bodies(&served.client(), &format!("Crowd{number}"), 0).await,
+                [format!("crowd {number}")]
+            );
+        }
+        until("the last topic is there", || served.broker.parts().topics.get("Newest").is_some()).await;
+        has_an_open_transaction(&served).await;
+        served.stop().await;
+    }
+}
+
 /// Runs the command as an operator does.
 async fn begin_new_group(directory: &TempDir, file: &Properties) {
     let path = directory.path().join("broker.conf");

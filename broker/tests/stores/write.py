@@ -68,7 +68,7 @@ class Client:
             self.ask(37, dict(fields, commitLogOffset=position, commitOrRollback=decision, fromTransactionCheck="false"))
 
 
-def start(program, directory, mode, is_first=False):
+def start(program, directory, mode, is_first=False, more=""):
     segment = 65536 if mode == "classic" else 5246976
     keys = f"""brokerClusterName=DefaultCluster
 brokerName=broker-a
@@ -79,7 +79,7 @@ storePathRootDir={directory}/store
 mappedFileSizeCommitLog={segment}
 mappedFileSizeConsumeQueue=2000
 diskMaxUsedSpaceRatio=95
-"""
+{more}"""
     if mode == "raft" or mode == "founded" and not is_first:
         keys += f"enableDLegerCommitLog=true\ndLegerGroup=broker-a\ndLegerPeers=n0-127.0.0.1:{RAFT_PORT}\ndLegerSelfId=n0\n"
     with open(f"{directory}/conf", "w") as file:
@@ -103,7 +103,17 @@ def stop(process, how=signal.SIGTERM):
     process.wait()
 
 
-def write(program, directory, mode, has_transactions):
+def crowd(client):
+    """So many topics that their table has a journal, and so many queues that the checkpoint holds their units."""
+    for number in range(400):
+        client.topic(f"Crowd{number}", 1)
+    for number in range(20):
+        client.send(f"Crowd{number}", 0, f"crowd {number}")
+    time.sleep(11)
+    client.topic("Newest", 2)
+
+
+def write(program, directory, mode, has_transactions, is_crowded):
     process, client = start(program, directory, mode, is_first=True)
     client.topic("Orders", 3)
     client.topic("Notes", 1)
@@ -134,15 +144,17 @@ def write(program, directory, mode, has_transactions):
         client.half("rolled back", 12)
     time.sleep(6)
     stop(process)
-    process, client = start(program, directory, mode)
+    process, client = start(program, directory, mode, more="flushConsumeQueuesPerCheckpoint=1\n" if is_crowded else "")
     client.send("Notes", 0, "last")
     client.commit("Audit", "Notes", 0, 2)
     time.sleep(6)
+    if is_crowded:
+        crowd(client)
     # A replica that is killed has entries that its saved tables do not contain.
     if mode != "classic":
         client.group("Late", 5)
         client.send("Notes", 0, "last of all")
-    stop(process, signal.SIGTERM if mode == "classic" else signal.SIGKILL)
+    stop(process, signal.SIGTERM if mode == "classic" and not is_crowded else signal.SIGKILL)
 
 
 def blocks(content, size=512):
@@ -175,7 +187,7 @@ def pack(root):
 def main():
     program, mode, out, *more = sys.argv[1:]
     with tempfile.TemporaryDirectory() as directory:
-        write(os.path.abspath(program), directory, mode, "transactions" in more)
+        write(os.path.abspath(program), directory, mode, "transactions" in more, "crowded" in more)
         packed = pack(f"{directory}/store")
     with open(out, "wb") as file:
         file.write(packed)
