@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use client::{Admin, Client, ClientConfig, ClientError, MASTER_ID, MessageQueue};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use protocol::body::{ClusterInfo, SubscriptionGroupConfig, TopicConfig, TopicOffset};
 use protocol::header::{
@@ -11,6 +12,9 @@ use protocol::header::{
     UpdateConsumerOffsetRequestHeader,
 };
 use protocol::{Header, RemotingCommand, RequestCode, ResponseCode, perm};
+
+/// So many topics are made or removed at once: a broker writes them together.
+const TOGETHER: usize = 64;
 
 /// A queue under load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,34 +81,47 @@ impl Brokers {
     /// Finds the queues of these topics at all brokers. A topic that no broker has is made at each with so many queues.
     pub(crate) async fn prepare(&self, topics: &[String], queues: u16) -> anyhow::Result<Vec<Broker>> {
         let masters = self.masters().await?;
-        let mut brokers = BTreeMap::new();
-        for (number, topic) in topics.iter().enumerate() {
-            let mut found = Vec::new();
-            for address in &masters {
-                found.extend(self.queues(address, number, topic).await?);
-            }
-            if found.is_empty() {
-                for address in &masters {
-                    let config =
-                        TopicConfig::new(topic, queues.into(), queues.into(), perm::READ | perm::WRITE);
-                    let within = || format!("making topic {topic} at {address}");
-                    self.admin.create_topic_at(address, &config).await.with_context(within)?;
-                    self.made.lock().push((Made::Topic(topic.clone()), address.clone()));
-                    let made = self.queues(address, number, topic).await?;
-                    found.push(made.with_context(|| format!("{address} has made no topic {topic}"))?);
-                }
-            }
-            for (name, address, queues) in found {
-                let broker = brokers.entry(name.clone()).or_insert_with(|| Broker {
-                    name,
-                    address,
-                    queues: Vec::new(),
-                });
-                broker.queues.extend(queues);
+        let prepared = topics
+            .iter()
+            .enumerate()
+            .map(|(number, topic)| self.prepare_topic(&masters, number, topic, queues));
+        let found: Vec<Vec<Broker>> = stream::iter(prepared).buffered(TOGETHER).try_collect().await?;
+        let mut brokers: BTreeMap<String, Broker> = BTreeMap::new();
+        for broker in found.into_iter().flatten() {
+            match brokers.get_mut(&broker.name) {
+                Some(known) => known.queues.extend(broker.queues),
+                None => drop(brokers.insert(broker.name.clone(), broker)),
             }
         }
         ensure!(!brokers.is_empty(), "no broker has a queue of these topics");
         Ok(brokers.into_values().collect())
+    }
+
+    /// The brokers that have one topic, with its queues.
+    async fn prepare_topic(
+        &self,
+        masters: &[String],
+        number: usize,
+        topic: &str,
+        queues: u16,
+    ) -> anyhow::Result<Vec<Broker>> {
+        let mut found = Vec::new();
+        for address in masters {
+            found.extend(self.queues(address, number, topic).await?);
+        }
+        if !found.is_empty() {
+            return Ok(found);
+        }
+        let config = TopicConfig::new(topic, queues.into(), queues.into(), perm::READ | perm::WRITE);
+        for address in masters {
+            // Noted first: when another topic fails, this request is given up and may still succeed.
+            self.made.lock().push((Made::Topic(topic.to_owned()), address.clone()));
+            let within = || format!("making topic {topic} at {address}");
+            self.admin.create_topic_at(address, &config).await.with_context(within)?;
+            let made = self.queues(address, number, topic).await?;
+            found.push(made.with_context(|| format!("{address} has made no topic {topic}"))?);
+        }
+        Ok(found)
     }
 
     /// Makes a consumer group that begins behind what the queues have now.
@@ -143,34 +160,37 @@ impl Brokers {
         self.client.routes().master(broker).with_context(|| format!("{broker} has no master"))
     }
 
-    /// Removes the topics and groups that the run made. Returns what could not be removed.
-    pub(crate) async fn clean(&self) -> Vec<String> {
-        let mut left = Vec::new();
-        let made = std::mem::take(&mut *self.made.lock());
+    /// Removes the groups that the run made, and its topics unless they are kept. Returns what could not be removed.
+    pub(crate) async fn clean(&self, keeps_topics: bool) -> Vec<String> {
+        let mut made = std::mem::take(&mut *self.made.lock());
+        made.retain(|(thing, _)| !(keeps_topics && matches!(thing, Made::Topic(_))));
         let info = match self.place {
             Place::NameServers { .. } if !made.is_empty() => {
                 self.admin.cluster_info().await.unwrap_or_default()
             }
             _ => ClusterInfo::default(),
         };
-        for (thing, address) in made {
+        let remove = async |(thing, address): (Made, String)| {
             let address = master_beside(&info, &address).unwrap_or(address);
-            let removed = match &thing {
-                Made::Topic(topic) => self.remove_topic(&address, topic).await,
-                Made::Group(group) => {
-                    let header = DeleteSubscriptionGroupRequestHeader {
-                        group_name: group.as_str().into(),
-                        clean_offset: true,
-                    };
-                    self.ask(&address, RequestCode::DeleteSubscriptionGroup, &header).await
-                }
-            };
-            if let Err(error) = removed {
-                left.push(format!("{thing:?} at {address}: {error:#}"));
+            let error = self.remove(&address, &thing).await.err()?;
+            Some(format!("{thing:?} at {address}: {error:#}"))
+        };
+        let left: Vec<_> = stream::iter(made).map(&remove).buffered(TOGETHER).collect().await;
+        self.client.stop().await;
+        left.into_iter().flatten().collect()
+    }
+
+    async fn remove(&self, address: &str, thing: &Made) -> anyhow::Result<()> {
+        match thing {
+            Made::Topic(topic) => self.remove_topic(address, topic).await,
+            Made::Group(group) => {
+                let header = DeleteSubscriptionGroupRequestHeader {
+                    group_name: group.as_str().into(),
+                    clean_offset: true,
+                };
+                self.ask(address, RequestCode::DeleteSubscriptionGroup, &header).await
             }
         }
-        self.client.stop().await;
-        left
     }
 
     /// The addresses of all masters.
@@ -191,12 +211,7 @@ impl Brokers {
     }
 
     /// Name and queues of a broker, if it has the topic.
-    async fn queues(
-        &self,
-        address: &str,
-        topic: usize,
-        name: &str,
-    ) -> anyhow::Result<Option<(String, String, Vec<Queue>)>> {
+    async fn queues(&self, address: &str, topic: usize, name: &str) -> anyhow::Result<Option<Broker>> {
         let stats = match self.admin.topic_stats_at(address, name).await {
             Ok(stats) => stats,
             Err(error) if error.response_code() == Some(ResponseCode::TopicNotExist) => return Ok(None),
@@ -207,7 +222,8 @@ impl Brokers {
         let queue = |(queue, offsets): (&MessageQueue, &TopicOffset)| {
             Some(Queue { topic, id: queue.queue_id.try_into().ok()?, offset: offsets.max_offset })
         };
-        Ok(Some((broker, address.to_owned(), stats.offset_table.iter().filter_map(queue).collect())))
+        let queues = stats.offset_table.iter().filter_map(queue).collect();
+        Ok(Some(Broker { name: broker, address: address.to_owned(), queues }))
     }
 
     /// Removes a topic from a broker first, or the broker would register it again.

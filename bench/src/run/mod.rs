@@ -52,7 +52,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
         ClientConfig { tls: options.tls(), credentials: credentials.clone(), ..ClientConfig::default() };
     let brokers = Arc::new(Brokers::new(options.place()?, config)?);
     let results = measure(options, credentials, &brokers).await;
-    for left in brokers.clean().await {
+    for left in brokers.clean(options.keep_topics).await {
         // Standard error may be closed; the results matter more.
         let _ = writeln!(std::io::stderr(), "not removed: {left}");
     }

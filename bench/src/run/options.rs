@@ -102,11 +102,15 @@ pub(crate) struct Options {
     #[arg(long, help_heading = "Topics", default_value = "BENCH_RUN")]
     topic: String,
     /// Topics.
-    #[arg(long, help_heading = "Topics", default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
-    topics: u16,
+    #[arg(long, help_heading = "Topics", default_value_t = 1, value_parser = value_parser!(u32).range(1..=1_000_000))]
+    topics: u32,
     /// Queues that a new topic gets at each broker.
     #[arg(long, help_heading = "Topics", default_value_t = 8, value_parser = value_parser!(u16).range(1..))]
     pub(super) queues: u16,
+    /// Keep the topics that the run makes, for the next run.
+    #[arg(long, help_heading = "Topics")]
+    #[serde(skip)]
+    pub(super) keep_topics: bool,
 
     /// Process on this machine whose CPU time and memory are reported; repeat it for several.
     #[arg(long, help_heading = "Report", value_delimiter = ' ')]
