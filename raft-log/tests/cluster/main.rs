@@ -95,7 +95,7 @@ async fn a_replica_knows_its_term_and_its_group_from_its_first_moment() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn leadership_is_handed_over_on_request_and_on_a_graceful_stop() {
-    let mut group = Group::formed(3, &Shape::default()).await;
+    let mut group = Group::formed(3, &Shape::steady()).await;
     group.write_many(0, 50, 100).await;
     let leader = group.leader().await;
     let next = leader % 3 + 1;
@@ -120,7 +120,7 @@ async fn leadership_is_handed_over_on_request_and_on_a_graceful_stop() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_leader_learns_which_voters_could_lead() {
-    let mut group = Group::formed(3, &Shape::default()).await;
+    let mut group = Group::formed(3, &Shape::steady()).await;
     let leader = group.leader().await;
     let (full, roomy) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     assert_eq!(group.replicas[&leader].log().able_to_lead().await.unwrap().len(), 2);
