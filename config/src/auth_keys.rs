@@ -47,7 +47,7 @@ impl AuthKeys {
 
     /// The warning for the operator of a broker without authentication.
     pub fn warning(&self) -> Option<&'static str> {
-        let text = "nobody has to sign in: whoever reaches this broker may do everything. authenticationEnabled=true and \
+        let text = "authentication is off: any client that reaches this broker may do everything. authenticationEnabled=true and \
                     authorizationEnabled=true change that, see SECURITY.md";
         (!self.is_closed()).then_some(text)
     }

@@ -43,7 +43,7 @@ impl GuardKeys {
 
     /// A warning for the operator of a name server without authentication.
     pub(crate) fn warning(&self) -> Option<&'static str> {
-        let text = "nobody has to sign in: whoever reaches this name server may change what it tells clients. \
+        let text = "authentication is off: any client that reaches this name server may change its routes. \
                     authenticationEnabled=true changes that, see SECURITY.md";
         (!self.authentication_enabled).then_some(text)
     }

@@ -179,7 +179,7 @@ impl Checks {
         let (there, forgetting) = (Arc::clone(transactions), Arc::clone(&self.forgetting));
         let done = Box::new(move |outcome: Result<(), LogError>| {
             if outcome.is_ok() && open > 0 {
-                tracing::error!(open, first, "transactions that nobody ended were deleted with the log");
+                tracing::error!(open, first, "open transactions were deleted with the log");
                 there.counters.expired.fetch_add(open, Relaxed);
             }
             forgetting.store(false, Relaxed);
