@@ -65,7 +65,7 @@ impl Stats {
             put: by_name.item(StatName::BrokerPutNums, cluster),
             got: by_name.item(StatName::BrokerGetNums, cluster),
             by_name,
-            by_queue: PutsByQueue::default(),
+            by_queue: PutsByQueue::new(KEYS_MAX),
             incoming: IncomingTraffic::default(),
             disk: DiskForecast::default(),
             throughput: Throughput::default(),

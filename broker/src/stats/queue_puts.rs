@@ -3,6 +3,7 @@
 //! A broker may have a million queues, most of them idle. So eight queues of a topic share their windows, and snapshots that are equal
 //! share their memory.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -47,26 +48,41 @@ impl QueuePuts {
 }
 
 /// The puts into all queues.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct PutsByQueue {
-    topics: RwLock<HashMap<Box<str>, TopicPuts>>,
+    counted: RwLock<Counted>,
+    /// The most `QueuePuts`. All further queues share `beyond`, which cannot be queried.
+    limit: usize,
+    beyond: Arc<QueuePuts>,
 }
 
-/// The counters of one topic, by the number of their first queue divided by `TOGETHER`.
-type TopicPuts = BTreeMap<u32, Arc<QueuePuts>>;
+#[derive(Debug, Default)]
+struct Counted {
+    /// The counters of each topic, by the number of their first queue divided by `TOGETHER`.
+    topics: HashMap<Box<str>, BTreeMap<u32, Arc<QueuePuts>>>,
+    len: usize,
+}
 
 impl PutsByQueue {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { counted: RwLock::default(), limit, beyond: Arc::default() }
+    }
+
     /// The counters of this queue and its neighbours, created on first use.
     pub(super) fn of(&self, topic: &str, queue: u32) -> Arc<QueuePuts> {
         self.find(topic, queue).unwrap_or_else(|| {
-            Arc::clone(
-                self.topics.write().entry(topic.into()).or_default().entry(queue / TOGETHER).or_default(),
-            )
+            let Counted { topics, len } = &mut *self.counted.write();
+            if *len >= self.limit {
+                return Arc::clone(&self.beyond);
+            }
+            let puts = topics.entry(topic.into()).or_default().entry(queue / TOGETHER);
+            *len += usize::from(matches!(puts, Entry::Vacant(_)));
+            Arc::clone(puts.or_default())
         })
     }
 
     fn find(&self, topic: &str, queue: u32) -> Option<Arc<QueuePuts>> {
-        self.topics.read().get(topic)?.get(&(queue / TOGETHER)).cloned()
+        self.counted.read().topics.get(topic)?.get(&(queue / TOGETHER)).cloned()
     }
 
     /// The windows of a name and key; `None` for other statistics, and for topics without a put.
@@ -90,13 +106,14 @@ impl PutsByQueue {
 
     /// Takes the snapshots of one span.
     pub(super) fn sample(&self, span: Span, now_ms: i64) {
-        let all: Vec<_> = self.topics.read().values().flat_map(BTreeMap::values).cloned().collect();
+        let all: Vec<_> = self.counted.read().topics.values().flat_map(BTreeMap::values).cloned().collect();
         all.iter().for_each(|puts| puts.sample(span, now_ms));
     }
 
     /// Removes a deleted topic.
     pub(super) fn forget(&self, topic: &str) {
-        self.topics.write().remove(topic);
+        let Counted { topics, len } = &mut *self.counted.write();
+        *len -= topics.remove(topic).map_or(0, |puts| puts.len());
     }
 }
 
@@ -107,7 +124,7 @@ mod tests {
 
     #[test]
     fn each_queue_has_its_own_messages_bytes_and_times() {
-        let puts = PutsByQueue::default();
+        let puts = PutsByQueue::new(10);
         puts.of("T", 1).add(1, 5, 500, 7);
         puts.sample(Span::Minute, 10_000);
         puts.of("T", 1).add(1, 3, 300, 1);
@@ -125,6 +142,15 @@ mod tests {
         }
         puts.forget("T");
         assert_eq!(minute(StatName::QueuePutNums, "T@1"), None);
+    }
+
+    #[test]
+    fn queues_beyond_the_limit_are_counted_when_a_deleted_topic_has_made_room() {
+        let puts = PutsByQueue::new(2);
+        let is_counted = |topic, queue| Some(puts.of(topic, queue)).and(puts.find(topic, queue)).is_some();
+        assert!(is_counted("T", 0) && is_counted("T", 7) && is_counted("T", 8) && !is_counted("U", 0));
+        puts.forget("T");
+        assert!(is_counted("U", 0) && is_counted("V", 0) && !is_counted("W", 0));
     }
 
     #[test]
