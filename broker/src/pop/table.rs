@@ -382,8 +382,10 @@ impl Table for PopTable {
             Deleted::Group(group) => &*name.group == group,
         };
         self.remove(is_gone);
-        self.kept.lock().0.retain(|name, _| !is_gone(name));
-        self.changes.fetch_add(1, Relaxed);
+        let kept = &mut self.kept.lock().0;
+        let before = kept.len();
+        kept.retain(|name, _| !is_gone(name));
+        self.changes.fetch_add(u64::from(kept.len() != before), Relaxed);
     }
 
     fn snapshot(&self) -> Vec<u8> {
