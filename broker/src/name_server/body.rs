@@ -10,6 +10,7 @@ use protocol::body::{
 };
 use protocol::perm;
 use runtime::Runtime;
+use tokio::sync::OnceCell;
 
 use crate::log::Registration;
 use crate::topic::{Topic, TopicTable};
@@ -24,7 +25,7 @@ const FEW_TOPICS: usize = 256;
 pub(super) struct RegistrationBody {
     topics: Arc<TopicTable>,
     /// The last body with all topics, and its version.
-    last: Mutex<Option<(DataVersion, Encoded)>>,
+    last: Mutex<Option<(DataVersion, Arc<OnceCell<Encoded>>)>>,
 }
 
 /// What a registration says besides the topics.
@@ -51,20 +52,23 @@ impl RegistrationBody {
 
     /// The body with all topics.
     pub(super) async fn whole(&self, standing: Standing, runtime: &Runtime) -> Encoded {
-        let (version, revision, all) = {
+        let (version, revision, all, body) = {
             let topics = self.topics.read();
             let version = registered_version(topics.version(), standing);
             let revision = (topics.len() > FEW_TOPICS).then(|| topics.revision());
-            if let Some((_, body)) = self.last.lock().as_ref().filter(|(known, _)| *known == version) {
-                return Encoded { revision, ..body.clone() };
+            let mut last = self.last.lock();
+            last.take_if(|(known, _)| *known != version);
+            let (_, body) = last.get_or_insert_with(|| (version, Arc::default()));
+            if let Some(encoded) = body.get() {
+                return Encoded { revision, ..encoded.clone() };
             }
-            (version, revision, topics.iter().cloned().collect::<Vec<_>>())
+            (version, revision, topics.iter().cloned().collect::<Vec<_>>(), Arc::clone(body))
         };
         let encoding = move || encode(&all, version, standing.permission, revision);
         // 100,000 topics take a second, which a network thread does not have.
-        let encoded = if revision.is_some() { runtime.blocking(encoding).await } else { encoding() };
-        *self.last.lock() = Some((version, encoded.clone()));
-        encoded
+        let encoding =
+            || async { if revision.is_some() { runtime.blocking(encoding).await } else { encoding() } };
+        Encoded { revision, ..body.get_or_init(encoding).await.clone() }
     }
 
     /// The body with the topics that changed since this revision; `None` when they are not known any more.
