@@ -33,22 +33,15 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
         }
     });
     for span in [Span::Minute, Span::Hour, Span::Day] {
-        let parts = Arc::clone(parts);
-        tasks.spawn(format!("statistics: {span:?}"), move |shutdown| async move {
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = keep_sampling(&parts, span) => {}
-            }
-        });
+        tasks.until_stopped(format!("statistics: {span:?}"), keep_sampling(Arc::clone(parts), span));
     }
 }
 
 /// Takes the snapshots of the statistics. With many topics that takes too long for a network thread.
-async fn keep_sampling(parts: &Arc<BrokerParts>, span: Span) {
+async fn keep_sampling(parts: Arc<BrokerParts>, span: Span) {
     loop {
         tokio::time::sleep(span.period()).await;
-        let sampled = Arc::clone(parts);
+        let sampled = Arc::clone(&parts);
         parts.runtime.blocking(move || sampled.stats.sample(span, sampled.runtime.unix_ms())).await;
     }
 }

@@ -97,17 +97,25 @@ impl Tasks {
         }));
     }
 
+    /// Starts a task that may be dropped wherever it waits: it ends at once when the stop is requested.
+    pub fn until_stopped(&self, name: impl Into<String>, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(name, |shutdown| async move {
+            tokio::select! {
+                biased;
+                () = shutdown.requested() => {}
+                () = work => {}
+            }
+        });
+    }
+
     /// Runs `work` every `period`, first after one period, until stopped.
     pub fn every(&self, name: impl Into<String>, period: Duration, mut work: impl FnMut() + Send + 'static) {
-        self.spawn(name, |shutdown| async move {
+        self.until_stopped(name, async move {
             let mut ticks = tokio::time::interval_at(Instant::now() + period, period);
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
-                tokio::select! {
-                    biased;
-                    () = shutdown.requested() => return,
-                    _ = ticks.tick() => work(),
-                }
+                ticks.tick().await;
+                work();
             }
         });
     }

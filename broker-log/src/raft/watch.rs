@@ -30,25 +30,22 @@ const ENCODED_BYTES: f64 = 2e6;
 
 /// Starts the tasks.
 pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
-    let spawn = |name: &str, work: futures_util::future::BoxFuture<'static, ()>| {
-        tasks.spawn(name, |shutdown| async move {
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = work => {}
-            }
-        });
-    };
     let watcher = Watcher { replica: Arc::clone(replica) };
     tasks.spawn("raft role", |shutdown| watcher.run(shutdown));
     let forming = Arc::clone(replica);
-    spawn("raft form", Box::pin(async move { forming.form().await }));
-    spawn("raft members", Box::pin(configured_peers::take_in(Arc::clone(replica))));
-    spawn("raft retention", Box::pin(keep_clean(Arc::clone(replica))));
-    spawn("raft room", Box::pin(disk_full::keep_leading_where_there_is_room(Arc::clone(replica))));
-    spawn("raft machine", Box::pin(sick_leader::keep_leading_where_machines_are_well(Arc::clone(replica))));
-    spawn("raft preferred leader", Box::pin(preferred_leader::keep_preferred_leading(Arc::clone(replica))));
-    spawn("raft state", Box::pin(keep_saving(Arc::clone(replica))));
+    tasks.until_stopped("raft form", async move { forming.form().await });
+    tasks.until_stopped("raft members", configured_peers::take_in(Arc::clone(replica)));
+    tasks.until_stopped("raft retention", keep_clean(Arc::clone(replica)));
+    tasks.until_stopped("raft room", disk_full::keep_leading_where_there_is_room(Arc::clone(replica)));
+    tasks.until_stopped(
+        "raft machine",
+        sick_leader::keep_leading_where_machines_are_well(Arc::clone(replica)),
+    );
+    tasks.until_stopped(
+        "raft preferred leader",
+        preferred_leader::keep_preferred_leading(Arc::clone(replica)),
+    );
+    tasks.until_stopped("raft state", keep_saving(Arc::clone(replica)));
 }
 
 /// Deletes expired messages periodically.
