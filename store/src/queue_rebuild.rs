@@ -130,6 +130,8 @@ impl Built {
         self.damaged.replace_files(&self.queue)?;
         let (topic, queue_id) = (self.damaged.topic(), self.damaged.queue_id());
         tracing::info!(%topic, queue_id, end = goal, "a queue was built again from the log");
-        self.queue.delete()
+        self.queue.delete()?;
+        // Otherwise a power cut brings the empty directory back, and no later start removes it.
+        self.damaged.sync_topic_directory()
     }
 }

@@ -294,6 +294,12 @@ impl QueueFiles {
         Ok(())
     }
 
+    /// Syncs the directory that holds this one.
+    pub(crate) fn sync_parent(&self) -> Result<(), StoreError> {
+        let parent = self.directory.parent().unwrap_or(&self.directory);
+        Ok(self.disk.sync_dir(parent).map_err(|error| DiskError::io("sync", parent, error))?)
+    }
+
     /// Removes the directory with all files, also with those that were never loaded.
     pub(crate) fn remove_unknown(&self) -> Result<(), StoreError> {
         self.state.lock().is_directory_made = true;

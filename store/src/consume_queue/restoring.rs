@@ -127,6 +127,12 @@ impl ConsumeQueue {
         Ok(())
     }
 
+    /// Makes the names beside the queue's directory durable.
+    pub(crate) fn sync_topic_directory(&self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        if self.is_deleted() { Ok(()) } else { self.unseen_files.sync_parent() }
+    }
+
     /// Whether the files were checked since the store opened, and hold nothing that they should not.
     pub(crate) fn is_settled(&self) -> bool {
         self.are_files_seen.load(Ordering::Acquire) && !self.has_leftovers.load(Ordering::Acquire)
