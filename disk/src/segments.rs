@@ -250,11 +250,7 @@ impl Segments {
         let mut start = self.segment_start(from).max(self.start());
         while start < to {
             if let Some(segment) = self.segment_at(start) {
-                let synced = segment.file(&*self.disk)?.sync_data();
-                synced.map_err(|error| {
-                    self.is_sync_failed.store(true, Ordering::Release);
-                    DiskError::io("sync", &segment.path, error)
-                })?;
+                self.sync_segment(&segment)?;
             }
             start += self.segment_bytes;
         }
@@ -293,7 +289,7 @@ impl Segments {
             }
             file.zero(at, self.segment_bytes - at)
                 .map_err(|error| DiskError::io("zero", &segment.path, error))?;
-            file.sync_data().map_err(|error| DiskError::io("sync", &segment.path, error))?;
+            self.sync_segment(&segment)?;
         }
         Ok(())
     }
@@ -384,13 +380,23 @@ impl Segments {
     /// Whether the disk has room for another segment. Without this check a file that does not fit would take all free space, for a
     /// moment, from all other files of this disk.
     fn check_room(&self) -> Result<(), DiskError> {
-        match self.disk.space(&self.directory) {
-            // Some file systems do not report their size.
-            Ok(space) if space.total > 0 && space.available < self.segment_bytes => {
-                Err(DiskError::io("allocate", &self.directory, io::ErrorKind::StorageFull.into()))
-            }
-            _ => Ok(()),
+        // Some file systems do not report their size.
+        let is_short = |space: Space| space.total > 0 && space.available < self.segment_bytes;
+        let is_full = || self.disk.space(&self.directory).is_ok_and(is_short);
+        if is_full() {
+            self.release_now();
         }
+        if is_full() {
+            return Err(DiskError::io("allocate", &self.directory, io::ErrorKind::StorageFull.into()));
+        }
+        Ok(())
+    }
+
+    fn sync_segment(&self, segment: &Segment) -> Result<(), DiskError> {
+        segment.file(&*self.disk)?.sync_data().map_err(|error| {
+            self.is_sync_failed.store(true, Ordering::Release);
+            DiskError::io("sync", &segment.path, error)
+        })
     }
 
     fn sync_directory(&self) -> Result<(), DiskError> {

@@ -36,6 +36,16 @@ fn a_foreign_file_is_named_and_the_volume_directory_is_not_foreign() {
 }
 
 #[test]
+fn no_sync_succeeds_after_that_of_a_truncation_has_failed() {
+    let disk = MemDisk::new();
+    let segments = open(&disk).unwrap();
+    write(&segments, 0, b"not synced");
+    disk.fail_sync(1);
+    assert!(segments.truncate(8).is_err());
+    assert!(matches!(segments.sync(0, 8), Err(DiskError::FlushFailed)));
+}
+
+#[test]
 fn a_gap_and_a_wrong_size_are_errors_and_a_short_last_segment_is_extended() {
     let disk = MemDisk::new();
     put(&disk, "00000000000000000064", &[1; 64]);
