@@ -282,7 +282,8 @@ impl Maintenance {
         }
         let decision = self.decide(&space, asked)?;
         self.set_gate(space.used_ratio(), decision.writable);
-        let Some(position) = decision.delete_before else { return Ok(0) };
+        // A log that the caller writes needs a snapshot before a segment may go: only the caller deletes in it.
+        let Some(position) = decision.delete_before.filter(|_| self.flush.is_some()) else { return Ok(0) };
         let dropped = self.drop_before(position)?;
         if dropped > 0 {
             self.state.tell_deleted(dropped, decision.early);

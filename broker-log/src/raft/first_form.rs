@@ -10,7 +10,6 @@ use raft_log::{ApplySink, FirstFormLog, SinkError, Translate};
 use store::{Hooks, MessageStore, NoListener};
 
 use super::apply::{Applier, Sink};
-use super::replica::without_retention;
 use super::snapshot::{QueueEnds, encode_snapshot};
 use super::start_log::LogParts;
 use super::state_file::StateFile;
@@ -102,7 +101,7 @@ pub(super) fn bring_up_to_date(
     // The next write to the store returns the error too, and then the command fails.
     let fatal = |error: &store::StoreError| tracing::error!(%error, "the store failed");
     let hooks = Hooks::new(Arc::new(NoListener), Arc::new(fatal), parts.runtime.clone());
-    let store_config = without_retention(store_config::store_config(config));
+    let store_config = store_config::store_config(config);
     // This locks the directory: nothing is changed while a broker runs on it.
     let store = MessageStore::open_on(Arc::clone(segments), store_config, Arc::clone(disk), hooks)?;
     let file = StateFile::new(Arc::clone(disk), &config.root_dir());

@@ -9,7 +9,7 @@ use disk::{Disk, Segments};
 use parking_lot::Mutex;
 use raft_log::{Bootstrap, GroupError, RaftLog, is_of_group};
 use runtime::Runtime;
-use store::{Hooks, MessageStore, StoreConfig, StoreError};
+use store::{Hooks, MessageStore, StoreError};
 
 use super::answered::AnsweredPart;
 use super::apply::Applier;
@@ -137,7 +137,7 @@ impl RaftReplica {
             network: &network,
         };
         let _is_repaired = log_parts.repair_if_damaged().await?;
-        let store_config = without_retention(store_config::store_config(&config));
+        let store_config = store_config::store_config(&config);
         let open = || {
             // Queues, tables and transactions rely on the recovered log.
             let recovered = log_parts.recover()?;
@@ -262,14 +262,6 @@ impl RaftReplica {
         let address = |peer: &RaftPeer| Some((number_of(&peer.id)?, peer.address.clone()));
         self.peers.iter().filter_map(address).collect()
     }
-}
-
-/// The store must not delete what the log still keeps. It only watches whether the disk is full.
-pub(super) fn without_retention(mut config: StoreConfig) -> StoreConfig {
-    config.retention.delete_when = Vec::new();
-    config.retention.used_percent_max = 100;
-    config.retention.forced_enabled = false;
-    config
 }
 
 /// Turns a classic store into a replica's in place: recovers it once more as a classic one, and saves its tables where a replica

@@ -393,6 +393,17 @@ fn with_two_segments(rig: &Rig, segments: &Arc<Segments>) -> (Arc<MessageStore>,
     (store, end)
 }
 
+/// The log would miss segments that no snapshot covers.
+#[test]
+fn a_replicas_store_deletes_no_segment_whatever_its_retention_says() {
+    let rig = Rig::new(FlushDiskType::Async);
+    let segments = raft_log(&rig);
+    let (store, _) = with_two_segments(&rig, &segments);
+    let retention = store::RetentionConfig { reserved_hours: 0, ..rig.config.retention.clone() };
+    store.reconfigure(rig.config.read, retention);
+    assert_eq!((store.clean(true).unwrap(), segments.start()), (0, 0));
+}
+
 /// Its next message would stop this replica, or the others if it leads.
 #[test]
 fn a_replica_that_builds_its_queues_again_keeps_the_end_of_one_whose_messages_have_expired() {
