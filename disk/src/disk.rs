@@ -154,6 +154,22 @@ pub trait DiskFile: Send + Sync + Debug {
     }
     /// Sets the size; refused below what was mapped, because a signal kills a process that reads a map beyond the end of its file.
     fn set_len(&self, len: u64) -> io::Result<()>;
+    /// Gives the room of the last `bytes` back to the disk, if the file has no name any more. The caller reads no more of it. A disk
+    /// on which closing a large file costs nothing has nothing to do.
+    fn release(&self, _bytes: u64) -> io::Result<Released> {
+        Ok(Released::All)
+    }
+}
+
+/// What [`DiskFile::release`] has given back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Released {
+    /// All that it can: the file may be closed.
+    All,
+    /// A part, and more is left.
+    Part,
+    /// Nothing, because a reader holds bytes of the file.
+    Nothing,
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ mod segments;
 mod small_file;
 mod sync_times;
 
-pub use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Space};
+pub use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space};
 pub use error::DiskError;
 pub use group_flush::GroupFlush;
 pub use mapped::prefetch;

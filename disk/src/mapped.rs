@@ -4,20 +4,22 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use memmap2::{Mmap, MmapOptions};
 use rustix::mm::Advice;
 
 /// Maps the first `len` bytes of `file`. The map lives as long as any slice of the result does, even after the file is unlinked.
-pub(crate) fn map(file: &File, len: usize) -> io::Result<Bytes> {
+/// It holds a clone of `maps` for that time.
+pub(crate) fn map(file: &File, len: usize, maps: &Arc<()>) -> io::Result<Bytes> {
     // Its bytes could change while a reader holds them. `Segments` hands out ranges that were written before, and writes such a
     // range again in one case only: behind `Segments::truncate`, which a log's owner calls for a tail that was never shown to a
     // client. Slices of that tail exist in one place, the queue of bytes for another replica, from where the kernel copies them
     // to a socket; the replica's checksum refuses bytes that were mixed. A repair (`Segments::repair`) does not write into the
-    // mapped file: a repaired copy takes its name.
+    // mapped file: a repaired copy takes its name. `RealFile::release` makes the file shorter only while it has no map.
     let map = unsafe { MmapOptions::new().len(len).map(file)? };
-    Ok(Bytes::from_owner(Map(map)))
+    Ok(Bytes::from_owner(Map { map, _counted: maps.clone() }))
 }
 
 /// Has the kernel read these bytes of a map into memory, and returns whether it did. If the disk cannot read them, this returns
@@ -45,10 +47,13 @@ pub fn prefetch(bytes: &[u8]) {
     let _ = (bytes, CACHE_LINE);
 }
 
-struct Map(Mmap);
+struct Map {
+    map: Mmap,
+    _counted: Arc<()>,
+}
 
 impl AsRef<[u8]> for Map {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.map
     }
 }

@@ -15,7 +15,7 @@ use parking_lot::RwLock;
 use rustix::fs::{AtFlags, FallocateFlags, FlockOperation, StatxFlags};
 use rustix::io::Errno;
 
-use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Space};
+use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space};
 use crate::mapped;
 use crate::planted::{Bug, planted};
 use crate::populated::Populated;
@@ -93,8 +93,13 @@ impl Disk for RealDisk {
             OpenHow::CreateNew => options.write(true).create_new(true),
             OpenHow::CreatePrivate => options.write(true).create_new(true).mode(OWNER_ALONE),
         };
-        let (map, populated) = (RwLock::new(Bytes::new()), OnceLock::new());
-        Ok(Arc::new(RealFile { file: options.open(path)?, map, populated, written: AtomicU64::new(0) }))
+        Ok(Arc::new(RealFile {
+            file: options.open(path)?,
+            map: RwLock::default(),
+            maps: Arc::default(),
+            populated: OnceLock::new(),
+            written: AtomicU64::new(0),
+        }))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -189,6 +194,8 @@ struct RealFile {
     file: File,
     /// The whole file as it was when it was last mapped; empty until the first `read_bytes`.
     map: RwLock<Bytes>,
+    /// Each map of the file holds a clone.
+    maps: Arc<()>,
     /// Which parts of the map are safe to touch. Most files are never mapped.
     populated: OnceLock<Box<Populated>>,
     /// Where the furthest write ends; 0 before the first.
@@ -212,7 +219,7 @@ impl RealFile {
             if len < end {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            *map = mapped::map(&self.file, len)?;
+            *map = mapped::map(&self.file, len, &self.maps)?;
         }
         Ok(map.clone())
     }
@@ -327,6 +334,22 @@ impl DiskFile for RealFile {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a mapped file is not made shorter"));
         }
         self.file.set_len(len)
+    }
+
+    fn release(&self, bytes: u64) -> io::Result<Released> {
+        let metadata = self.file.metadata()?;
+        // The other name may be that of a backup.
+        if metadata.nlink() > 0 {
+            return Ok(Released::All);
+        }
+        let mut map = self.map.write();
+        *map = Bytes::new();
+        if Arc::strong_count(&self.maps) > 1 {
+            return Ok(Released::Nothing);
+        }
+        let left = metadata.len().saturating_sub(bytes);
+        self.file.set_len(left)?;
+        Ok(if left == 0 { Released::All } else { Released::Part })
     }
 }
 

@@ -44,6 +44,28 @@ fn a_mapped_file_is_not_made_shorter_and_a_grown_one_is_mapped_again() {
 }
 
 #[test]
+fn a_file_is_released_only_when_it_has_no_name_and_no_reader() {
+    let home = tempfile::tempdir().unwrap();
+    let (path, backup) = (home.path().join("file"), home.path().join("backup"));
+    let file = RealDisk.open(&path, OpenHow::Create).unwrap();
+    file.write_at(0, &[7; 10_000]).unwrap();
+    let held = file.read_bytes(9_000, 1_000).unwrap();
+    RealDisk.link(&path, &backup).unwrap();
+    RealDisk.remove(&path).unwrap();
+    assert_eq!(file.release(6_000).unwrap(), Released::All);
+    assert_eq!(fs::read(&backup).unwrap(), [7; 10_000]);
+    RealDisk.remove(&backup).unwrap();
+    // Before Linux 5.14 a reader holds a copy.
+    if mapped::populate(&file.read_bytes(0, 1).unwrap()) {
+        assert_eq!(file.release(6_000).unwrap(), Released::Nothing);
+    }
+    assert_eq!(held, [7; 1_000][..]);
+    drop(held);
+    assert_eq!((file.release(6_000).unwrap(), file.len().unwrap()), (Released::Part, 4_000));
+    assert_eq!((file.release(6_000).unwrap(), file.len().unwrap()), (Released::All, 0));
+}
+
+#[test]
 fn everything_is_synced_at_once() {
     let home = tempfile::tempdir().unwrap();
     let directory = home.path().join("a/b");

@@ -5,6 +5,7 @@
 //! (the owner of the log ensures that), any thread reads or syncs. `store` keeps the commit log in these, `raft-log` the
 //! replicated log.
 
+mod release;
 mod rewrite;
 mod salvage;
 
@@ -18,8 +19,9 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use crate::disk::{DirectoryEntry, Disk, DiskFile, OpenHow};
+use crate::disk::{DirectoryEntry, Disk, DiskFile, OpenHow, Space};
 use crate::error::DiskError;
+use release::Dropped;
 use rewrite::{WrittenMeanwhile, remove_unfinished};
 pub(crate) use salvage::is_lost;
 pub use salvage::salvage;
@@ -61,6 +63,8 @@ pub struct Segments {
     is_sync_failed: AtomicBool,
     /// A position that the disk could not read; `u64::MAX` when there is none.
     unreadable: AtomicU64,
+    /// Absent unless the room of dropped segments is released in steps.
+    dropped: Mutex<Option<Dropped>>,
 }
 
 #[derive(Debug)]
@@ -141,6 +145,7 @@ impl Segments {
             copying: RwLock::default(),
             is_sync_failed: AtomicBool::new(false),
             unreadable: AtomicU64::new(u64::MAX),
+            dropped: Mutex::default(),
         })
     }
 
@@ -292,33 +297,6 @@ impl Segments {
             self.sync_segment(&segment)?;
         }
         Ok(())
-    }
-
-    /// Unlinks whole segments that end at or before `position`, oldest first, and returns where they began. Their bytes stay valid
-    /// for readers that hold them.
-    pub fn drop_before(&self, position: u64) -> Result<Vec<u64>, DiskError> {
-        let _naming = self.naming.lock();
-        let mut dropped = Vec::new();
-        loop {
-            let (first, start) = {
-                let mut kept = self.kept.write();
-                if kept.files.is_empty() || kept.start + self.segment_bytes > position {
-                    break;
-                }
-                let start = kept.start;
-                kept.start += self.segment_bytes;
-                (kept.files.pop_front(), start)
-            };
-            self.is_readable_again(start);
-            if let Some(first) = first {
-                self.disk.remove(&first.path).map_err(|error| DiskError::io("remove", &first.path, error))?;
-                dropped.push(start);
-            }
-        }
-        if !dropped.is_empty() {
-            self.sync_directory()?;
-        }
-        Ok(dropped)
     }
 
     /// Unlinks every segment, newest first, durably; the next write may begin anywhere.

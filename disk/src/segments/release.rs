@@ -1,0 +1,204 @@
+//! Drops the oldest segments, and gives their room back to the disk.
+//!
+//! A file system frees a file when its last handle is closed. It frees all blocks at once, and syncs of other files wait meanwhile. So
+//! the segments of a commit log stay open when they lose their names, and a worker makes them shorter step by step. That also keeps a
+//! reader that holds the last bytes of a segment from paying for all of it.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use runtime::{Next, Runtime, Wake, Work, Worker};
+
+use super::{Segment, Segments};
+use crate::disk::Released;
+use crate::error::DiskError;
+
+/// How much one step releases.
+const STEP_BYTES: u64 = 4 << 20;
+/// The pause behind a step is so many times as long as the step took, up to this length.
+const REST: u32 = 3;
+const REST_MAX: Duration = Duration::from_millis(100);
+/// The pause behind a segment that a reader holds.
+const HELD_REST: Duration = Duration::from_millis(100);
+/// Each segment that waits is an open file. Further ones are released at once.
+const WAITING_MAX: usize = 256;
+
+/// Segments without a name that still take room.
+#[derive(Debug)]
+pub(super) struct Dropped {
+    waiting: VecDeque<Arc<Segment>>,
+    wake: Wake,
+}
+
+impl Segments {
+    /// Unlinks whole segments that end at or before `position`, oldest first, and returns where they began. Their bytes stay valid
+    /// for readers that hold them.
+    pub fn drop_before(&self, position: u64) -> Result<Vec<u64>, DiskError> {
+        let _naming = self.naming.lock();
+        let (mut starts, mut open) = (Vec::new(), Vec::new());
+        let places = self.dropped.lock().as_ref().map_or(0, |dropped| WAITING_MAX - dropped.waiting.len());
+        while let Some((start, first)) = self.take_first_before(position) {
+            self.is_readable_again(start);
+            let will_wait = open.len() < places && first.file(&*self.disk).is_ok();
+            self.disk.remove(&first.path).map_err(|error| DiskError::io("remove", &first.path, error))?;
+            starts.push(start);
+            open.extend(will_wait.then_some(first));
+        }
+        if starts.is_empty() {
+            return Ok(starts);
+        }
+        // Before this sync a power cut could bring a name back, and its file must then be whole.
+        self.sync_directory()?;
+        if let Some(dropped) = &mut *self.dropped.lock() {
+            dropped.waiting.extend(open);
+            dropped.wake.wake();
+        }
+        Ok(starts)
+    }
+
+    /// Starts the worker `name`. While it runs, segments that are dropped give their room back in small steps.
+    pub fn release_in_steps(self: &Arc<Self>, runtime: &Runtime, name: &str) -> io::Result<Worker> {
+        let work = ReleaseWork::new(self.clone(), runtime.clone());
+        runtime.spawn(name, &work.wake.clone(), work)
+    }
+
+    /// Gives the room of all dropped segments back at once, for a disk that needs it.
+    pub fn release_now(&self) {
+        // The files are closed under the lock, so that no other caller returns before the room is there.
+        if let Some(dropped) = &mut *self.dropped.lock() {
+            dropped.waiting.clear();
+        }
+    }
+
+    fn take_first_before(&self, position: u64) -> Option<(u64, Arc<Segment>)> {
+        let mut kept = self.kept.write();
+        let start = kept.start;
+        let first = kept.files.pop_front_if(|_| start + self.segment_bytes <= position)?;
+        kept.start += self.segment_bytes;
+        Some((start, first))
+    }
+
+    /// Releases a part of one segment; `None` when none waits.
+    fn release_part(&self) -> Option<Released> {
+        // Locked during the step, so that `release_now` misses no segment.
+        let mut dropped = self.dropped.lock();
+        let waiting = &mut dropped.as_mut()?.waiting;
+        let segment = waiting.pop_front()?;
+        let released = match segment.file.get() {
+            // Another thread reads or syncs it.
+            _ if Arc::strong_count(&segment) > 1 => Released::Nothing,
+            // After an error the file system releases the rest when the file is closed.
+            Some(file) => file.release(STEP_BYTES).unwrap_or(Released::All),
+            None => Released::All,
+        };
+        match released {
+            Released::All => {}
+            Released::Part => waiting.push_front(segment),
+            Released::Nothing => waiting.push_back(segment),
+        }
+        Some(released)
+    }
+}
+
+struct ReleaseWork {
+    segments: Arc<Segments>,
+    runtime: Runtime,
+    wake: Wake,
+    /// When the pause behind the last step is over.
+    due: Instant,
+}
+
+impl ReleaseWork {
+    fn new(segments: Arc<Segments>, runtime: Runtime) -> Self {
+        let wake = Wake::default();
+        *segments.dropped.lock() = Some(Dropped { waiting: VecDeque::new(), wake: wake.clone() });
+        Self { segments, wake, due: runtime.now(), runtime }
+    }
+}
+
+impl Work for ReleaseWork {
+    fn step(&mut self, now: Instant) -> Next {
+        if self.due <= now {
+            let Some(released) = self.segments.release_part() else { return Next::Woken };
+            let end = self.runtime.now();
+            let rest = (end.saturating_duration_since(now) * REST).min(REST_MAX);
+            self.due = end + if released == Released::Nothing { HELD_REST } else { rest };
+        }
+        Next::At(self.due)
+    }
+}
+
+impl Drop for ReleaseWork {
+    fn drop(&mut self) {
+        *self.segments.dropped.lock() = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::io::IoSlice;
+
+    use super::*;
+    use crate::RealDisk;
+
+    const SEGMENT_BYTES: u64 = 2 * STEP_BYTES;
+
+    /// A log of three segments, and handles that show the sizes of their files.
+    fn log(home: &tempfile::TempDir) -> (Arc<Segments>, Vec<File>) {
+        let open = || Segments::open(Arc::new(RealDisk), home.path().to_path_buf(), SEGMENT_BYTES).unwrap();
+        let starts = [0, SEGMENT_BYTES, 2 * SEGMENT_BYTES];
+        let written = open();
+        starts.iter().for_each(|start| written.write_at(*start, &[IoSlice::new(b"record")]).unwrap());
+        let files = starts.map(|start| File::open(Segment::named(home.path(), start).path).unwrap());
+        (Arc::new(open()), files.into())
+    }
+
+    /// Takes the next step when it is due, and returns the sizes of the files in steps.
+    fn step(work: &mut ReleaseWork, files: &[File]) -> Vec<u64> {
+        work.step(work.due);
+        files.iter().map(|file| file.metadata().unwrap().len() / STEP_BYTES).collect()
+    }
+
+    #[test]
+    fn dropped_segments_lose_their_names_at_once_and_their_room_in_steps() {
+        let home = tempfile::tempdir().unwrap();
+        let (segments, files) = log(&home);
+        let mut work = ReleaseWork::new(segments.clone(), Runtime::system());
+        assert_eq!(segments.drop_before(2 * SEGMENT_BYTES).unwrap(), [0, SEGMENT_BYTES]);
+        assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1);
+        for sizes in [[1, 2, 2], [0, 2, 2], [0, 1, 2], [0, 0, 2]] {
+            assert_eq!(step(&mut work, &files), sizes);
+        }
+        assert_eq!(work.step(work.due), Next::Woken);
+    }
+
+    #[test]
+    fn a_reader_keeps_its_bytes_and_holds_up_no_other_segment() {
+        let home = tempfile::tempdir().unwrap();
+        let (segments, files) = log(&home);
+        let mut work = ReleaseWork::new(segments.clone(), Runtime::system());
+        let held = segments.read(0, 6).unwrap();
+        segments.drop_before(2 * SEGMENT_BYTES).unwrap();
+        let sizes = (0..6).map(|_| step(&mut work, &files)).last().unwrap();
+        assert_eq!((sizes[1], &held[..]), (0, &b"record"[..]));
+        drop(held);
+        step(&mut work, &files);
+        assert_eq!(step(&mut work, &files), [0, 0, 2]);
+    }
+
+    #[test]
+    fn no_segment_waits_when_the_room_is_needed_or_the_worker_has_stopped() {
+        let home = tempfile::tempdir().unwrap();
+        let (segments, _) = log(&home);
+        let work = ReleaseWork::new(segments.clone(), Runtime::system());
+        segments.drop_before(SEGMENT_BYTES).unwrap();
+        segments.release_now();
+        assert_eq!(segments.release_part(), None);
+        drop(work);
+        segments.drop_before(2 * SEGMENT_BYTES).unwrap();
+        assert_eq!(segments.release_part(), None);
+    }
+}
