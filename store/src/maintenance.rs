@@ -274,7 +274,7 @@ impl Maintenance {
     /// Checks the disk's free space: deletes what has expired, and refuses messages while the disk is too full. Returns how many
     /// segments were deleted.
     pub(crate) fn clean(&self, asked: bool) -> Result<usize, StoreError> {
-        let space = self.fuller_space()?;
+        let space = self.space_for_retention()?;
         let forced = f64::from(self.state.retention.read().used_percent_forced);
         if space.used_ratio() * 100.0 > forced {
             // Nothing behind the last checkpoint may be deleted, and a full disk cannot wait for the next one.
@@ -293,6 +293,19 @@ impl Maintenance {
             self.set_gate(space.used_ratio(), self.decide(&space, asked)?.writable);
         }
         Ok(dropped)
+    }
+
+    /// Measures the disk. If it is so full that messages would be deleted early or refused, deleted segments first give all their room back.
+    pub(crate) fn space_for_retention(&self) -> Result<Space, StoreError> {
+        let space = self.fuller_space()?;
+        let retention = self.state.retention.read().clone();
+        if space.used_ratio() * 100.0
+            <= f64::from(retention.used_percent_forced.min(retention.used_percent_refused))
+        {
+            return Ok(space);
+        }
+        self.state.segments.release_now();
+        self.fuller_space()
     }
 
     /// Log and queues may lie on different disks: the fuller one decides.
@@ -350,7 +363,9 @@ impl Maintenance {
 
     /// Removes from queues and index everything before `start`.
     pub(crate) fn trim(&self, start: u64) -> Result<(), StoreError> {
-        for queue in self.state.queues.all(|_| true) {
+        // A disk that is short of room gets that of the deleted segments now.
+        self.space_for_retention()?;
+        for queue in self.state.queues.list().iter() {
             queue.trim(start)?;
         }
         self.state.trimmed_to.store(start, Ordering::Release);

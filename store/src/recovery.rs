@@ -13,7 +13,7 @@ use runtime::Runtime;
 use crate::checkpoint::Checkpoint;
 use crate::commit_log::{HEAD_BYTES, LogReader, Record, UNWRITTEN_MAX, end_of, lacks_a_write};
 use crate::consume_queue::{
-    ConsumeQueue, ConsumeQueueUnit, Continuity, HeldUnits, Missing, QueueEnd, QueueEnds, QueueTable,
+    ConsumeQueue, ConsumeQueueUnit, Continuity, HeldUnits, QueueEnd, QueueEnds, QueueTable,
 };
 use crate::dispatch::DispatchBatch;
 use crate::error::{StoreError, unless_full};
@@ -27,6 +27,8 @@ const SYNCED_WITHIN_MS: i64 = 60_000;
 
 /// How long a start checks the files of queues, and then the same time for the index. The rest is checked while the store serves.
 pub(crate) const CHECK_WITHIN: Duration = Duration::from_millis(200);
+/// It checks no more queues than these, unless one of them is damaged.
+const CHECKED_MAX: usize = 1_000;
 
 /// Where a recovery begins to read the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,9 +82,10 @@ pub(crate) fn find_queues(
         return Ok(Found { start, lost: known.ends.unwrap_or(newest) });
     };
     let is_trimmed = checkpoint.log_start != segments.start();
-    let missing = queues.restore((ends, &known.held), is_crash, is_trimmed, is_writer)?;
+    let are_all_missing = queues.restore((ends, &known.held), is_crash, is_trimmed, is_writer)?;
     let start = Start { end, is_exact: true, durable: end.position.max(known.newest.position) };
-    if check_queues(queues, segments, is_writer, missing, runtime)? {
+    // A replica that is killed after it deleted a topic may find that topic in its checkpoint; its log has the deletion once more.
+    if (is_writer || !are_all_missing) && check_queues(queues, segments, is_writer, runtime)? {
         // The newest checkpoint may be lost while the queue ends that were stored with it are not.
         let is_newer = known.newest.position > end.position;
         return Ok(Found { start, lost: if is_newer { known.newest.queues } else { Vec::new() } });
@@ -99,21 +102,16 @@ fn check_queues(
     queues: &QueueTable,
     segments: &Segments,
     is_writer: bool,
-    missing: Missing,
     runtime: &Runtime,
 ) -> Result<bool, StoreError> {
-    // A replica that is killed after it deleted a topic may find that topic in its checkpoint; its log has the deletion once more.
-    if missing == Missing::All && !is_writer {
-        return Ok(false);
-    }
     let deadline = runtime.now() + CHECK_WITHIN;
     let mut is_any_damaged = false;
-    for queue in queues.all(|_| true) {
+    for (checked, queue) in queues.list().iter().enumerate() {
         // The log is read once for all damaged queues.
-        if runtime.now() > deadline && !is_any_damaged {
+        if (checked >= CHECKED_MAX || runtime.now() > deadline) && !is_any_damaged {
             break;
         }
-        match check_queue(segments, &queue) {
+        match check_queue(segments, queue) {
             Err(StoreError::QueueDamaged { .. }) if is_writer => is_any_damaged = true,
             Err(StoreError::QueueDamaged { .. }) => return Ok(false),
             checked => checked?,
@@ -182,7 +180,7 @@ fn search_queues(queues: &QueueTable, known: &Known<'_>) -> Result<Start, StoreE
         Start { end: LogEnd { position, last_record: position, timestamp: 0 }, is_exact: false, durable }
     };
     rewind_queues(queues, segments, &start, is_crash)?;
-    for queue in queues.all(|_| true) {
+    for queue in queues.list().iter() {
         queue.trim(segments.start())?;
     }
     Ok(start)
@@ -295,8 +293,8 @@ fn rewind_queues(
     is_crash: bool,
 ) -> Result<(), StoreError> {
     let is_trusted = start.is_exact && !is_crash;
-    for queue in queues.all(|_| true) {
-        let ask_log = |unit: &ConsumeQueueUnit| is_true(segments, &queue, unit);
+    for queue in queues.list().iter() {
+        let ask_log = |unit: &ConsumeQueueUnit| is_true(segments, queue, unit);
         queue.keep_before(start.end.position, if is_trusted { None } else { Some(&ask_log) })?;
     }
     Ok(())
@@ -323,8 +321,14 @@ fn is_true(segments: &Segments, queue: &ConsumeQueue, unit: &ConsumeQueueUnit) -
     }))
 }
 
-/// Walks the log from `start` on, dispatches its messages, and cuts off what lies behind its end.
-pub(crate) fn replay(state: &Arc<StoreState>, start: &Start, is_crash: bool) -> Result<LogEnd, StoreError> {
+/// Walks the log from `start` on, dispatches its messages, and cuts off what lies behind its end. The last run synced the log up to
+/// `flushed` at least.
+pub(crate) fn replay(
+    state: &Arc<StoreState>,
+    start: &Start,
+    is_crash: bool,
+    flushed: u64,
+) -> Result<LogEnd, StoreError> {
     let segments = &state.segments;
     let mut end = start.end;
     // A message that is much older than the one before it.
@@ -360,7 +364,7 @@ pub(crate) fn replay(state: &Arc<StoreState>, start: &Start, is_crash: bool) -> 
         return Err(StoreError::GroupLog { position });
     }
     take_back(state, &mut batch)?;
-    for queue in state.queues.all(|_| true) {
+    for queue in state.queues.list().iter() {
         queue.settle()?;
     }
     end.position = reader.position();
@@ -380,11 +384,10 @@ pub(crate) fn replay(state: &Arc<StoreState>, start: &Start, is_crash: bool) -> 
     }
     // Consumers see from now on what was recovered: the next power cut must not take it.
     if is_crash && !planted(Bug::CacheTrusted) {
-        segments.write_again(start.end.position, end.position)?;
-    } else {
-        segments.sync(start.end.position, end.position)?;
+        segments.write_again(flushed.max(start.end.position).min(end.position), end.position)?;
     }
-    for queue in state.queues.all(|_| true) {
+    segments.sync(start.end.position, end.position)?;
+    for queue in state.queues.list().iter() {
         queue.set_next_offset(queue.max_offset());
     }
     tracing::info!(from = start.end.position, to = end.position, records, is_crash, "the log is recovered");

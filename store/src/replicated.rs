@@ -91,6 +91,11 @@ impl MessageStore {
         QueueOffsetAssigner::new(self.state.queues.clone())
     }
 
+    /// The room on the fuller of the store's disks, by which the log's owner decides what to delete (Raft mode). It may wait for the disk.
+    pub fn space_for_retention(&self) -> Result<disk::Space, StoreError> {
+        self.maintenance.space_for_retention()
+    }
+
     /// Removes from queues and index what the log's owner has deleted (Raft mode).
     pub fn trim_to_log(&self) -> Result<(), StoreError> {
         self.maintenance.trim(self.state.segments.start())

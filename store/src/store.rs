@@ -4,6 +4,7 @@
 
 mod opening;
 mod unanswered;
+mod workers;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -14,22 +15,20 @@ use std::time::Instant;
 use bytes::Bytes;
 use disk::{DiskError, DiskLock, GroupFlush};
 use parking_lot::Mutex;
-use runtime::{Wake, Worker};
+use runtime::Worker;
 
 use crate::commit_log::{
-    self, AppendQueue, AppendRequest, AppendWork, CommitLogAppender, Fetched, LogReader, Put,
+    self, AppendQueue, AppendRequest, CommitLogAppender, Fetched, FlushMark, LogReader, Put,
 };
-use crate::config::{FlushDiskType, ReadLimits};
+use crate::config::ReadLimits;
 use crate::consume_queue::ConsumeQueue;
 use crate::counters::Figures;
 use crate::error::{StoreError, unless_full};
-use crate::index_rebuild::IndexRebuild;
 use crate::lookup::{Boundary, KeyQuery, KeyResult};
 use crate::maintenance::Maintenance;
-use crate::maintenance_work::{MaintenanceWork, TimeoutWork};
 use crate::read::{ReadRequest, ReadResult};
 use crate::retention::RetentionConfig;
-use crate::state::{LogEnd, OnReadable, StoreState};
+use crate::state::{OnReadable, StoreState};
 
 /// Messages on one machine.
 #[derive(Debug)]
@@ -54,38 +53,13 @@ pub(crate) struct Writer {
 #[derive(Debug)]
 struct Open {
     workers: Vec<Worker>,
+    /// Stops last: it may have gigabytes to release then, and the last flush must not wait for that.
+    release: Option<Worker>,
     abort: PathBuf,
     _lock: DiskLock,
 }
 
 impl MessageStore {
-    fn start_workers(&self, rebuild: Option<IndexRebuild>) -> Result<(), StoreError> {
-        let mut open = self.open.lock();
-        let Some(open) = open.as_mut() else { return Ok(()) };
-        let state = &self.state;
-        let runtime = &state.hooks.runtime;
-        let failed = |name| move |_| StoreError::Thread { name };
-        let queue = self.writer.as_ref().map(|writer| writer.queue.clone());
-        if let Some(queue) = &queue {
-            let name = "store-append";
-            let worker = runtime.spawn(name, queue.waker(), AppendWork(queue.clone()));
-            open.workers.push(worker.map_err(failed(name))?);
-        }
-        if let Some(rebuild) = rebuild {
-            let name = "store-index";
-            open.workers.push(runtime.spawn(name, &Wake::default(), rebuild).map_err(failed(name))?);
-        }
-        if !state.config.maintenance_paused {
-            let name = "store-maintain";
-            let maintenance = MaintenanceWork::new(state.clone(), self.maintenance.clone(), runtime.now());
-            open.workers.push(runtime.spawn(name, &Wake::default(), maintenance).map_err(failed(name))?);
-            let name = "store-timeouts";
-            let expire = TimeoutWork { state: state.clone(), queue };
-            open.workers.push(runtime.spawn(name, &Wake::default(), expire).map_err(failed(name))?);
-        }
-        Ok(())
-    }
-
     /// Stops cleanly: everything accepted is answered and on the disk. Closing twice is no error.
     pub fn close(&self) -> Result<(), StoreError> {
         let Some(open) = self.open.lock().take() else { return Ok(()) };
@@ -104,9 +78,9 @@ impl MessageStore {
         self.state.shown.iter().try_for_each(|shown| shown.close(&self.state.queues))?;
         self.maintenance.settle_files()?;
         self.maintenance.last_checkpoint()?;
-        let disk = &self.state.disk;
+        let (disk, root) = (&self.state.disk, &self.state.config.root);
+        FlushMark::take(&**disk, root)?;
         disk.remove(&open.abort).map_err(|error| DiskError::io("remove", &open.abort, error))?;
-        let root = &self.state.config.root;
         disk.sync_dir(root).map_err(|error| DiskError::io("sync", root, error))?;
         Ok(())
     }
@@ -471,30 +445,4 @@ impl Drop for MessageStore {
         }
         drop(open);
     }
-}
-
-fn start_writer(state: &Arc<StoreState>, end: LogEnd) -> Result<Writer, StoreError> {
-    let interval = match state.config.flush {
-        FlushDiskType::Async => {
-            Some(state.config.flush_interval).filter(|_| !state.config.maintenance_paused)
-        }
-        FlushDiskType::Sync => None,
-    };
-    let (of_sync, of_synced) = (state.clone(), state.clone());
-    let sync = move |from, to| of_sync.segments.sync(from, to);
-    let synced = move |result: Result<u64, DiskError>| match result {
-        Ok(position) => {
-            of_synced.flushed.store(position, Ordering::Release);
-            if of_synced.config.flush == FlushDiskType::Sync {
-                of_synced.notify_readable();
-            }
-            of_synced.advance();
-        }
-        Err(error) => of_synced.fail(&error.into()),
-    };
-    let flush = GroupFlush::start(&state.hooks.runtime, "store-flush", end.position, interval, sync, synced)?;
-    let flush = Arc::new(flush);
-    let appender = CommitLogAppender::new(state.clone(), flush.clone(), end);
-    let queue = AppendQueue::new(appender, state.config.puts_max, state.config.put_bytes_max);
-    Ok(Writer { queue: Arc::new(queue), flush })
 }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use disk::Space;
 use store::{RetentionDecision, RetentionView, decide};
 
 use super::replica::RaftReplica;
@@ -14,7 +15,9 @@ use crate::store_config;
 
 /// Deletes expired segments; at any hour when an operator requests it. Returns the number of deleted segments.
 pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
-    let RetentionDecision { delete_before, early, .. } = decision(replica, asked)?;
+    let store = replica.store.clone();
+    let space = replica.runtime.blocking(move || store.space_for_retention()).await?;
+    let RetentionDecision { delete_before, early, .. } = decision(replica, &space, asked)?;
     let Some(position) = delete_before.max(replica.log.deleted_elsewhere()) else { return Ok(0) };
     // A restart applies the entries again that the saved tables lack, and large tables may have been saved minutes ago.
     let applier = Arc::clone(&replica.applier);
@@ -31,7 +34,7 @@ pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, O
 }
 
 /// Which segments may be deleted.
-fn decision(replica: &RaftReplica, asked: bool) -> Result<RetentionDecision, OperationError> {
+fn decision(replica: &RaftReplica, space: &Space, asked: bool) -> Result<RetentionDecision, OperationError> {
     let config = replica.config.get();
     let disk_error = |error| OperationError::Disk(Arc::new(error));
     let listed = replica.segments.list().map_err(disk_error)?;
@@ -40,15 +43,12 @@ fn decision(replica: &RaftReplica, asked: bool) -> Result<RetentionDecision, Ope
             .map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
     };
     let segments: Vec<(u64, i64)> = listed.iter().map(|info| (info.start, millis(info.modified))).collect();
-    let figures = replica.store.figures()?;
     let retention = store_config::retention(&config);
-    let used_ratio = figures.commit_log_disk_ratio.max(figures.consume_queue_disk_ratio);
-    let above = (used_ratio - f64::from(retention.used_percent_forced) / 100.0).max(0.0);
     let view = RetentionView {
         now: replica.runtime.unix_ms(),
         hour: replica.runtime.clock().hour(),
-        used_ratio,
-        excess_bytes: (above * figures.disk_total as f64).ceil() as u64,
+        used_ratio: space.used_ratio(),
+        excess_bytes: space.above(retention.used_percent_forced),
         asked,
         segments: &segments,
         keep_from: replica.store.applied(),

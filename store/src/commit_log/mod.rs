@@ -3,6 +3,7 @@
 mod append_queue;
 mod appender;
 mod damage;
+mod flush_mark;
 mod group_commit;
 mod log_files;
 mod log_reader;
@@ -12,6 +13,7 @@ mod record;
 pub(crate) use append_queue::{AppendQueue, AppendRequest, Fetched};
 pub(crate) use appender::{AppendWork, CommitLogAppender, append_here, close};
 pub(crate) use damage::{first_behind, lacks_a_write};
+pub(crate) use flush_mark::FlushMark;
 pub use group_commit::Replication;
 pub(crate) use group_commit::{GroupCommit, QueuedUnit, UNWRITTEN_MAX, end_of};
 pub(crate) use log_files::prepare as prepare_files;

@@ -22,5 +22,5 @@ pub(crate) use held::{HeldUnits, Holding, WRITTEN_TOGETHER};
 pub use offset_assigner::QueueOffsetAssigner;
 pub(crate) use offset_bounds::{Bounds, OffsetBounds, OffsetBoundsFile};
 pub use queue::ConsumeQueue;
-pub(crate) use table::{Missing, QueueList, QueueTable};
+pub(crate) use table::{QueueList, QueueTable};
 pub use unit::{ConsumeQueueUnit, UNIT_BYTES};

@@ -35,7 +35,7 @@ impl QueueOffsetAssigner {
 
     /// Forgets the offsets that were assigned and not applied: every queue goes on where its visible messages end.
     pub fn reset(&self) {
-        for queue in self.queues.all(|_| true) {
+        for queue in self.queues.list().iter() {
             queue.set_next_offset(queue.max_offset());
         }
     }

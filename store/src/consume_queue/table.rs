@@ -40,15 +40,6 @@ struct Topics {
 /// All queues at one moment, by topic and number.
 pub(crate) type QueueList = Arc<[Arc<ConsumeQueue>]>;
 
-/// The topics of a checkpoint whose directories are gone.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Missing {
-    /// None, or some of those that had a directory.
-    NotAll,
-    /// All that had one: an operator has removed them.
-    All,
-}
-
 impl Topics {
     /// The queues of a topic, which exists from now on.
     fn get_or_insert(&mut self, topic: &str) -> (Arc<str>, &mut TopicQueues) {
@@ -137,14 +128,15 @@ impl QueueTable {
     }
 
     /// Restores the queues as they were at a checkpoint, without reading their files. Topics whose directories are gone are left out
-    /// unless `are_kept`. `is_trimmed` says that the log has deleted messages since, and the queues their files.
+    /// unless `are_kept`. `is_trimmed` says that the log has deleted messages since, and the queues their files. Returns whether all
+    /// directories are gone that topics had: an operator has removed them.
     pub(crate) fn restore(
         &self,
         (ends, held): (&[QueueEnd], &HeldUnits),
         may_be_torn: bool,
         is_trimmed: bool,
         are_kept: bool,
-    ) -> Result<Missing, StoreError> {
+    ) -> Result<bool, StoreError> {
         let failed = |error| DiskError::io("list", &self.directory, error);
         self.disk.create_dir_all(&self.directory).map_err(failed)?;
         let found = self.disk.list(&self.directory).map_err(failed)?;
@@ -170,7 +162,7 @@ impl QueueTable {
                 topics.get_or_insert(topic).1.append(&mut restored);
             }
         }
-        Ok(if missing > 0 && missing == with_files { Missing::All } else { Missing::NotAll })
+        Ok(missing > 0 && missing == with_files)
     }
 
     /// Forgets all queues, and removes their files.

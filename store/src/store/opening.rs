@@ -9,9 +9,10 @@ use std::time::Duration;
 use disk::{Disk, DiskError, DiskLock, OpenHow, Segments};
 use parking_lot::Mutex;
 
-use super::{MessageStore, Open, start_writer};
+use super::workers::start_writer;
+use super::{MessageStore, Open};
 use crate::checkpoint::CheckpointFile;
-use crate::commit_log;
+use crate::commit_log::{self, FlushMark};
 use crate::config::StoreConfig;
 use crate::consume_queue::{OffsetBoundsFile, QueueEndsFile, QueueTable};
 use crate::error::{StoreError, unless_full};
@@ -102,11 +103,12 @@ impl MessageStore {
             state.trimmed_to.store(checkpoint.log_start, Ordering::Release);
         }
         state.is_of_group.store(checkpoint.is_of_group, Ordering::Release);
+        let flushed = FlushMark::take(&*disk, &state.config.root)?;
         make_abort(&*disk, &abort)?;
         let mut rebuild =
             if is_index_whole { None } else { Some(IndexRebuild::begin(&state, start.end.position)?) };
         let end = if is_writer {
-            let end = recovery::replay(&state, &start, is_crash)?;
+            let end = recovery::replay(&state, &start, is_crash, flushed)?;
             recovery::continue_offsets(&state.queues, &lost)?;
             state.shown.iter().try_for_each(|shown| shown.continue_queues(&state.queues))?;
             end
@@ -144,7 +146,7 @@ impl MessageStore {
             state,
             maintenance,
             writer,
-            open: Mutex::new(Some(Open { workers: Vec::new(), abort, _lock: lock })),
+            open: Mutex::new(Some(Open { workers: Vec::new(), release: None, abort, _lock: lock })),
             is_after_crash: is_crash,
         };
         store.start_workers(rebuild)?;

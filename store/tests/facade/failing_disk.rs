@@ -32,6 +32,24 @@ fn what_consumers_saw_after_a_failed_sync_outlives_the_next_power_cut() {
     }
 }
 
+#[test]
+fn a_start_does_not_write_again_what_was_synced() {
+    // The changes of the disk during a start, with so many segments behind the checkpoint.
+    let changes = |segments: u64| {
+        let mut rig = Rig::new(FlushDiskType::Sync);
+        rig.store().checkpoint().unwrap();
+        for _ in 0..segments {
+            rig.send("T", 0, &[7; 3_000]);
+        }
+        rig.store = None;
+        let before = rig.disk.changes() - rig.disk.syncs();
+        rig.open();
+        assert_eq!(rig.drain("T", 0).len() as u64, segments);
+        rig.disk.changes() - rig.disk.syncs() - before
+    };
+    assert_eq!(changes(10), changes(2));
+}
+
 /// A filter that passes every message, and has to read each.
 #[derive(Debug)]
 struct All;

@@ -1,0 +1,76 @@
+//! The threads of a store.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use disk::{DiskError, GroupFlush};
+use runtime::Wake;
+
+use super::{MessageStore, Writer};
+use crate::commit_log::{AppendQueue, AppendWork, CommitLogAppender, FlushMark};
+use crate::config::FlushDiskType;
+use crate::error::StoreError;
+use crate::index_rebuild::IndexRebuild;
+use crate::maintenance_work::{MaintenanceWork, TimeoutWork};
+use crate::state::{LogEnd, StoreState};
+
+impl MessageStore {
+    /// Starts all threads but the one that flushes.
+    pub(super) fn start_workers(&self, rebuild: Option<IndexRebuild>) -> Result<(), StoreError> {
+        let mut open = self.open.lock();
+        let Some(open) = open.as_mut() else { return Ok(()) };
+        let state = &self.state;
+        let runtime = &state.hooks.runtime;
+        let failed = |name| move |_| StoreError::Thread { name };
+        let queue = self.writer.as_ref().map(|writer| writer.queue.clone());
+        if let Some(queue) = &queue {
+            let name = "store-append";
+            let worker = runtime.spawn(name, queue.waker(), AppendWork(queue.clone()));
+            open.workers.push(worker.map_err(failed(name))?);
+        }
+        if let Some(rebuild) = rebuild {
+            let name = "store-index";
+            open.workers.push(runtime.spawn(name, &Wake::default(), rebuild).map_err(failed(name))?);
+        }
+        if !state.config.maintenance_paused {
+            let name = "store-maintain";
+            let maintenance = MaintenanceWork::new(state.clone(), self.maintenance.clone(), runtime.now());
+            open.workers.push(runtime.spawn(name, &Wake::default(), maintenance).map_err(failed(name))?);
+            let name = "store-timeouts";
+            let expire = TimeoutWork { state: state.clone(), queue };
+            open.workers.push(runtime.spawn(name, &Wake::default(), expire).map_err(failed(name))?);
+            let name = "store-release";
+            open.release = Some(state.segments.release_in_steps(runtime, name).map_err(failed(name))?);
+        }
+        Ok(())
+    }
+}
+
+/// Starts to append behind `end`, and to flush.
+pub(super) fn start_writer(state: &Arc<StoreState>, end: LogEnd) -> Result<Writer, StoreError> {
+    let interval = match state.config.flush {
+        FlushDiskType::Async => {
+            Some(state.config.flush_interval).filter(|_| !state.config.maintenance_paused)
+        }
+        FlushDiskType::Sync => None,
+    };
+    let (of_sync, of_synced) = (state.clone(), state.clone());
+    let sync = move |from, to| of_sync.segments.sync(from, to);
+    let mut mark = FlushMark::new(state.disk.clone(), &state.config.root, state.segments.segment_bytes());
+    let synced = move |result: Result<u64, DiskError>| match result {
+        Ok(position) => {
+            of_synced.flushed.store(position, Ordering::Release);
+            if of_synced.config.flush == FlushDiskType::Sync {
+                of_synced.notify_readable();
+            }
+            of_synced.advance();
+            mark.note(position);
+        }
+        Err(error) => of_synced.fail(&error.into()),
+    };
+    let flush = GroupFlush::start(&state.hooks.runtime, "store-flush", end.position, interval, sync, synced)?;
+    let flush = Arc::new(flush);
+    let appender = CommitLogAppender::new(state.clone(), flush.clone(), end);
+    let queue = AppendQueue::new(appender, state.config.puts_max, state.config.put_bytes_max);
+    Ok(Writer { queue: Arc::new(queue), flush })
+}
