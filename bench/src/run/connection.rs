@@ -49,6 +49,10 @@ impl Connection {
 
     /// Waits until bytes were written or read, or until a moment.
     pub(crate) async fn next(&mut self, until: Instant) -> io::Result<Event> {
+        for buffer in [&mut self.input, &mut self.out].into_iter().filter(|buffer| buffer.is_empty()) {
+            // Thousands of connections that move on through their buffers all touch new pages at the same moment, and hold up the load.
+            let _ = buffer.try_reclaim(READ_BYTES);
+        }
         if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
             self.input.reserve(READ_BYTES);
         }

@@ -7,6 +7,7 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
+use super::connection::Connection;
 use super::load::WAIT_MAX_US;
 use super::processes::Processes;
 use super::tally::Tally;
@@ -61,7 +62,7 @@ impl Observer {
     /// Observes until the producers are done and every message has come, or until that takes too long.
     pub(super) async fn observe(
         &mut self,
-        producers: &[JoinHandle<()>],
+        producers: &[JoinHandle<Connection>],
         delay_us: u64,
         processes: &mut [&mut Processes],
     ) {

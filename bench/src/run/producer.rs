@@ -74,8 +74,9 @@ impl Producer {
         }
     }
 
-    /// Sends until the end, and waits for the last answers.
-    pub(crate) async fn run(mut self, mut connection: Connection) {
+    /// Sends until the end, and waits for the last answers. Returns the connection, which has to stay open until all producers are done:
+    /// closing thousands of them would delay the last messages of the others.
+    pub(crate) async fn run(mut self, mut connection: Connection) -> Connection {
         while self.serve(&mut connection).await.is_err() {
             self.connection_lost();
             let Some(next) = self.seat.load.reconnect(&self.seat.target, &self.seat.timeline).await else {
@@ -84,6 +85,7 @@ impl Producer {
             connection = next;
         }
         self.count_what_is_left();
+        connection
     }
 
     /// Returns when everything is done. An error means that another connection is needed.
