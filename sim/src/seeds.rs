@@ -96,14 +96,15 @@ fn line(seed: u64, finding: &str) -> String {
     format!("seed {seed}: {finding} (repeat it: mqsim --seed {seed})")
 }
 
-/// The names of a scenario's workload, kind of cluster and faults.
+/// The names of a scenario's workload, kind of cluster, flush mode and faults.
 fn words(scenario: &Scenario) -> BTreeSet<String> {
     let name = |part: &dyn Debug| {
         let text = format!("{part:?}").to_lowercase();
         text.split('(').next().unwrap_or_default().to_owned()
     };
     let faults = scenario.faults.iter().map(|planned| name(&planned.fault));
-    faults.chain([name(&scenario.shape), scenario.workload.name().to_owned()]).collect()
+    let flush = if scenario.is_async { "async" } else { "sync" };
+    faults.chain([name(&scenario.shape), scenario.workload.name().to_owned(), flush.to_owned()]).collect()
 }
 
 /// Each run gets a new thread, so that the standard library's thread-local state is new too, as in a new process.

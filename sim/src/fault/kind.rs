@@ -77,6 +77,18 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Whether a disk loses bytes that were written to it.
+    pub fn loses_bytes(self) -> bool {
+        matches!(
+            self,
+            Self::PowerCut(_)
+                | Self::ElectorsPowerCut
+                | Self::FailedSync(_)
+                | Self::Unreadable
+                | Self::FlippedBit
+        )
+    }
+
     /// The faults of a run. One that is listed twice is twice as likely.
     pub(super) const ALL: &[Self] = &[
         Self::Kill(Target::Leader),

@@ -17,6 +17,9 @@ const LARGE_BODY_BYTES: usize = 8_192;
 /// How many of a hundred runs have clients that speak gRPC.
 const GRPC_PERCENT: u64 = 20;
 
+/// How many of a hundred runs have brokers with ASYNC_FLUSH.
+const ASYNC_PERCENT: u64 = 25;
+
 /// The plan of a run.
 #[derive(Debug, Clone)]
 pub struct Scenario {
@@ -36,6 +39,8 @@ pub struct Scenario {
     pub expires: bool,
     /// Whether checkpoints hold units of queues, as they do on a broker with thousands of queues.
     pub holds_units: bool,
+    /// Whether brokers acknowledge what is not on their disks yet. No fault of such a run takes anything from a disk.
+    pub is_async: bool,
     /// The faults.
     pub faults: Vec<Planned>,
 }
@@ -60,7 +65,9 @@ impl Scenario {
         let mut faults = fault::draw(dice.fork("faults"), shape, FAULTS_MS);
         // A message that is due by a clock that is ahead is early by every other clock.
         let is_timed = matches!(workload, Kind::Delay | Kind::Timer);
+        let is_async = dice.fork("flush").chance(ASYNC_PERCENT);
         faults.retain(|planned| match planned.fault {
+            fault if fault.loses_bytes() => !is_async,
             Fault::ClockJump(_) => !is_timed,
             Fault::Purge => expires,
             _ => true,
@@ -75,6 +82,7 @@ impl Scenario {
             body_bytes,
             expires,
             holds_units,
+            is_async,
             faults,
         }
     }
@@ -83,7 +91,8 @@ impl Scenario {
     pub(super) fn keys(&self) -> Vec<(&'static str, String)> {
         let expiry = self.expires.then(|| ("fileReservedTime", "0".to_owned()));
         let held = self.holds_units.then(|| ("flushConsumeQueuesPerCheckpoint", "1".to_owned()));
-        expiry.into_iter().chain(held).collect()
+        let flush = self.is_async.then(|| ("flushDiskType", "ASYNC_FLUSH".to_owned()));
+        expiry.into_iter().chain(held).chain(flush).collect()
     }
 }
 
