@@ -14,6 +14,7 @@ use public_api::Builder;
 /// Fails and names what is missing or has another signature. `programs` is the directory of the programs.
 pub fn check(root: &Path, programs: &Path) -> anyhow::Result<()> {
     let mut broken = broken_outputs(root, programs)?;
+    describe_libraries(root)?;
     for file in std::fs::read_dir(root.join("xtask/promises/libraries"))? {
         let path = file?.path();
         let name =
@@ -89,15 +90,21 @@ fn broken_outputs(root: &Path, programs: &Path) -> anyhow::Result<Vec<String>> {
     Ok(broken)
 }
 
-/// What a crate makes public, one item a line.
-fn public_items(root: &Path, name: &str) -> anyhow::Result<HashSet<String>> {
+/// Has rustdoc describe all libraries as JSON. One command for the whole workspace checks no dependency that `cargo doc` has checked.
+fn describe_libraries(root: &Path) -> anyhow::Result<()> {
     // rustdoc writes JSON only as an unstable option, whose format `public-api` knows for the pinned toolchain.
     let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["rustdoc", "-q", "-p", name, "--lib", "--", "-Zunstable-options", "--output-format", "json"])
-        .env("RUSTC_BOOTSTRAP", "1")
+        .args(["doc", "-q", "--workspace", "--no-deps", "--lib"])
+        .env("RUSTDOC", root.join("xtask/unstable-rustdoc"))
+        .env("RUSTDOCFLAGS", "-Zunstable-options --output-format json")
         .current_dir(root)
         .status()?;
-    anyhow::ensure!(status.success(), "rustdoc failed for {name}");
+    anyhow::ensure!(status.success(), "rustdoc failed");
+    Ok(())
+}
+
+/// What a crate makes public, one item a line.
+fn public_items(root: &Path, name: &str) -> anyhow::Result<HashSet<String>> {
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), Into::into);
     let json = target.join("doc").join(format!("{name}.json"));
     let api =
