@@ -57,7 +57,7 @@ struct Arguments {
     #[arg(long, value_name = "bytes", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=1_048_576))]
     size: u32,
     /// Sends of the demo that are under way at the same time.
-    #[arg(long, value_name = "count", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    #[arg(long, value_name = "count", default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=4096))]
     in_flight: u16,
 }
 
