@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn queues_beyond_the_limit_are_counted_when_a_deleted_topic_has_made_room() {
         let puts = PutsByQueue::new(2);
-        let is_counted = |topic, queue| Some(puts.of(topic, queue)).and(puts.find(topic, queue)).is_some();
+        let is_counted = |topic, queue| !Arc::ptr_eq(&puts.of(topic, queue), &puts.beyond);
         assert!(is_counted("T", 0) && is_counted("T", 7) && is_counted("T", 8) && !is_counted("U", 0));
         puts.forget("T");
         assert!(is_counted("U", 0) && is_counted("V", 0) && !is_counted("W", 0));

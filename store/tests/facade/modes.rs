@@ -400,7 +400,7 @@ fn a_replicas_store_deletes_no_segment_whatever_its_retention_says() {
     let segments = raft_log(&rig);
     let (store, _) = with_two_segments(&rig, &segments);
     let retention = store::RetentionConfig { reserved_hours: 0, ..rig.config.retention.clone() };
-    store.reconfigure(rig.config.read, retention);
+    store.reconfigure(rig.config.read.clone(), retention);
     assert_eq!((store.clean(true).unwrap(), segments.start()), (0, 0));
 }
 
