@@ -41,6 +41,7 @@ pub use first_form::{FirstFormLog, Translate};
 pub use membership::bootstrap::Bootstrap;
 pub use membership::new_group::begin_new_group;
 pub use raft_log::RaftLog;
+pub use repair::deleted_segments::expire_stopped;
 pub use repair::offline_repair::{Repaired, damage, repair};
 pub use repair::until_repaired;
 pub use start::{RecoveredLog, is_of_group};

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use disk::Segments;
 use runtime::Runtime;
-use sim::world::{Cluster, Shape, address};
+use sim::world::{COMMIT_LOG, Cluster, Machine, Shape, address};
+use store::{Hooks, MessageStore, NoListener, StoreConfig, StoreError};
 use tokio::time::sleep;
 use trial::history::{Answer, Ended};
 use trial::view::Member;
@@ -95,4 +97,47 @@ fn a_leader_that_stops_while_a_delayed_message_waits_for_a_majority_does_not_spi
             assert!(!cluster.machine(leader).is_running());
         });
     }
+}
+
+/// Deletes the first segment of a stopped replica as the store of the first release did: without the Raft log.
+fn delete_first_segment(machine: &Machine) {
+    let disk = Arc::new(machine.disk().clone());
+    let segment_bytes = disk::Disk::list(&*disk, COMMIT_LOG.as_ref()).unwrap()[0].bytes;
+    let segments = Arc::new(Segments::open(disk.clone(), COMMIT_LOG.into(), segment_bytes).unwrap());
+    let config =
+        StoreConfig { queue_file_bytes: 2_000, maintenance_paused: true, ..StoreConfig::new("/store") };
+    let fatal = Arc::new(|error: &StoreError| unreachable!("{error}"));
+    let hooks = Hooks::new(Arc::new(NoListener), fatal, machine.runtime().clone());
+    let store = MessageStore::open_on(segments.clone(), config, disk, hooks).unwrap();
+    store.log_flushed(store.applied());
+    assert_eq!(segments.drop_before(segment_bytes).unwrap(), [0]);
+    store.trim_to_log().unwrap();
+    store.close().unwrap();
+}
+
+#[test]
+fn a_group_starts_although_all_of_its_stores_have_deleted_a_segment_without_a_snapshot() {
+    with_group(async |cluster, wire, leader| {
+        for value in 0..8 {
+            assert!(matches!(
+                wire.send(member(leader), 0, value, 1 << 20, Extra::default()).await,
+                Ended::Ok(_)
+            ));
+        }
+        sleep(5 * SECOND).await;
+        for number in 1..=3 {
+            cluster.machine_mut(number).keep_down();
+            cluster.machine(number).stop();
+        }
+        sleep(30 * SECOND).await;
+        (1..=3).for_each(|number| delete_first_segment(cluster.machine(number)));
+        cluster.start_all();
+        sleep(20 * SECOND).await;
+        let leader = cluster.leader().expect("a leader");
+        assert!(matches!(wire.send(member(leader), 0, 8, 100, Extra::default()).await, Ended::Ok(_)));
+        for number in 1..=3 {
+            sleep(SECOND).await;
+            assert_eq!(cluster.machine(number).broker().expect("it runs").store.max_offset("T", 0), 9);
+        }
+    });
 }

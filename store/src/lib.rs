@@ -35,6 +35,7 @@ mod state;
 mod store;
 mod store_times;
 
+pub use checkpoint::noted_log_start;
 pub use commit_log::{Done, OnPut, Put, PutResult, PutStatus, Replication};
 pub use config::{ConfigFault, DELAY_LEVELS, FlushDiskType, ReadLimits, StoreConfig, parse_delay_levels};
 pub use consume_queue::{ConsumeQueue, ConsumeQueueUnit, QueueOffsetAssigner, UNIT_BYTES};

@@ -36,11 +36,15 @@ impl LogParts<'_> {
     /// end, and truncate its queues. Returns whether it was damaged.
     pub(super) async fn repair_if_damaged(&self) -> Result<bool, OperationError> {
         let config = self.log_config();
-        let damage = raft_log::damage(&config, self.disk, self.segments);
-        let Some((position, durable)) = damage.map_err(|error| OperationError::Raft(error.to_string()))?
-        else {
-            return Ok(false);
+        let damage = || {
+            raft_log::damage(&config, self.disk, self.segments)
+                .map_err(|error| OperationError::Raft(error.to_string()))
         };
+        let mut found = damage()?;
+        if found.is_some_and(|(position, _)| self.complete_deletion(&config, position)) {
+            found = damage()?;
+        }
+        let Some((position, durable)) = found else { return Ok(false) };
         tracing::error!(position, durable, "the log is damaged below its durable end; asking the peers");
         let address = |peer: &RaftPeer| Some((number_of(&peer.id)?, peer.address.clone()));
         let others = self.peers.iter().filter(|peer| peer.id != self.me.id);
@@ -51,6 +55,19 @@ impl LogParts<'_> {
         })?;
         tracing::warn!(entries = repaired.entries, bytes = repaired.bytes, "the log is repaired");
         Ok(true)
+    }
+
+    /// Lets the log begin at its first segment, if the broker itself has deleted the one with `position`. In the first release the store
+    /// did that behind the log's back after `updateBrokerConfig`. It did so on all replicas, so that none can repair another.
+    fn complete_deletion(&self, config: &RaftLogConfig, position: u64) -> bool {
+        let start = self.segments.start();
+        let noted = store::noted_log_start(Arc::clone(self.disk), &self.config.root_dir());
+        if position >= start.min(noted.unwrap_or_default()) {
+            return false;
+        }
+        tracing::warn!(start, "expired messages were deleted without a snapshot; the log begins behind them");
+        let expired = raft_log::expire_stopped(config, self.disk, self.segments, start);
+        expired.inspect_err(|error| tracing::error!(%error, "the log cannot begin there")).is_ok()
     }
 
     /// Opens something on the log's bytes. This also reads old messages. Where the disk cannot read them, or returns others than were

@@ -9,9 +9,9 @@ use crate::error::{GroupError, LogError};
 use crate::storage::manifest::{Manifest, ManifestFile};
 use crate::storage::snapshots::Snapshots;
 
-/// Lets the log begin at the last segment boundary up to `before` for which it has a snapshot, as retention would. Fails if it has
+/// Lets a log that does not run begin at the last segment boundary up to `before` for which it has a snapshot, as retention would. Fails if it has
 /// none.
-pub(super) fn expire_stopped(
+pub fn expire_stopped(
     config: &RaftLogConfig,
     disk: &Arc<dyn Disk>,
     segments: &Arc<Segments>,
@@ -30,12 +30,7 @@ pub(super) fn expire_stopped(
     let first_position = boundary.next_position;
     let (purged, purged_crc) = (boundary.last, boundary.last_crc);
     file.replace(&**disk, Manifest { purged, purged_crc, first_position, ..manifest })?;
-    let dropped = segments.drop_before(first_position).map_err(LogError::from)?;
+    segments.drop_before(first_position).map_err(LogError::from)?;
     snapshots.drop_boundaries(first_position)?;
-    tracing::warn!(
-        first_position,
-        segments = dropped.len(),
-        "the disk damaged old messages that the other members have deleted; they are deleted here too. Check this disk"
-    );
     Ok(())
 }

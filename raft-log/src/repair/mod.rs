@@ -6,7 +6,7 @@ use runtime::Runtime;
 
 use crate::error::GroupError;
 
-mod deleted_segments;
+pub(crate) mod deleted_segments;
 pub(crate) mod offline_repair;
 pub(crate) mod online_repair;
 pub(crate) mod peer_log;

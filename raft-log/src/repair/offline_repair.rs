@@ -82,6 +82,10 @@ pub async fn repair(
         match stopped.repair_from_any(config, peers, &mut repaired).await {
             Err(GroupError::Deleted { before }) => {
                 expire_stopped(config, &disk, &segments, before)?;
+                tracing::warn!(
+                    first_position = segments.start(),
+                    "the disk damaged old messages that the other members have deleted; they are deleted here too. Check this disk"
+                );
             }
             outcome => return outcome.map(|()| repaired),
         }
