@@ -1,7 +1,6 @@
 //! A broker that keeps its own log: a single master, a master with slaves, a slave.
 
 mod ha;
-mod journal;
 mod local_log;
 mod state_files;
 

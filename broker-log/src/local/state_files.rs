@@ -21,8 +21,7 @@ use protocol::RequestCode;
 use runtime::{Next, Runtime, Wake, Work, Worker, critical};
 use store::MessageStore;
 
-use super::journal::{Base, Journal};
-use crate::state::{Change, Effect, Keep, TableFile, TableId, Tables};
+use crate::state::{Base, Change, Effect, Journal, Keep, TableFile, TableId, Tables};
 use crate::{LogError, LogOwner, OnApplied, OperationError};
 
 /// The most changes that wait for the file; further ones are refused.

@@ -22,7 +22,7 @@ const LARGE_BYTES: usize = 64 << 10;
 
 /// The journal of one table.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     disk: Arc<dyn Disk>,
     /// The table's file.
     table: PathBuf,
@@ -42,13 +42,13 @@ enum State {
 
 /// What a journal has to know of the text in the table's file.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Base {
+pub(crate) struct Base {
     checksum: u32,
     bytes: usize,
 }
 
 impl Base {
-    pub(super) fn of(text: &[u8]) -> Self {
+    pub(crate) fn of(text: &[u8]) -> Self {
         Self { checksum: crc32fast::hash(text), bytes: text.len() }
     }
 
@@ -59,7 +59,7 @@ impl Base {
 
 impl Journal {
     /// Opens the journal of the table in this file, which was found with the text `base`. Returns the changes that follow that text.
-    pub(super) fn open(
+    pub(crate) fn open(
         disk: Arc<dyn Disk>,
         table: &Path,
         base: Option<Base>,
@@ -80,17 +80,17 @@ impl Journal {
     }
 
     /// Whether `append` may be called.
-    pub(super) fn takes_changes(&self) -> bool {
+    pub(crate) fn takes_changes(&self) -> bool {
         matches!(self.state, State::Absent(Some(_)) | State::Open(..))
     }
 
     /// Whether the table's file may lack changes that the journal has.
-    pub(super) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         !matches!(self.state, State::Absent(_))
     }
 
     /// Appends changes, durably.
-    pub(super) fn append(&mut self, changes: &[&[u8]]) -> Result<(), DiskError> {
+    pub(crate) fn append(&mut self, changes: &[&[u8]]) -> Result<(), DiskError> {
         let failed = |error| DiskError::io("write", &self.path, error);
         let (file, end, mut bytes) = match std::mem::replace(&mut self.state, State::Closed) {
             State::Open(file, end) => (file, end, Vec::new()),
@@ -115,7 +115,7 @@ impl Journal {
     }
 
     /// Replaces the table's file by a text that has all changes, and removes the journal.
-    pub(super) fn replace_table(&mut self, text: &[u8]) -> Result<(), DiskError> {
+    pub(crate) fn replace_table(&mut self, text: &[u8]) -> Result<(), DiskError> {
         let existed = self.exists();
         // After a failure the file may have either text.
         self.state = if existed { State::Closed } else { State::Absent(None) };
