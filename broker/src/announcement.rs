@@ -20,13 +20,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>, forwarder: &Arc<For
         return;
     }
     let (parts, forwarder) = (Arc::clone(parts), Arc::clone(forwarder));
-    tasks.spawn("raft announcement", |shutdown| async move {
-        tokio::select! {
-            biased;
-            () = shutdown.requested() => {}
-            () = keep_announced(&parts, &forwarder) => {}
-        }
-    });
+    tasks.until_stopped("raft announcement", async move { keep_announced(&parts, &forwarder).await });
 }
 
 async fn keep_announced(parts: &BrokerParts, forwarder: &Forwarder) {

@@ -109,13 +109,7 @@ impl PageServer {
         let acceptor = Acceptor::new(network.bind(address).map_err(failed)?, CONNECTIONS_MAX);
         let local = acceptor.local_addr().map_err(failed)?;
         let owner = tasks.clone();
-        tasks.spawn(name, |shutdown| async move {
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = accept(acceptor, pages, owner) => {}
-            }
-        });
+        tasks.until_stopped(name, accept(acceptor, pages, owner));
         Ok(Self { local })
     }
 
@@ -129,13 +123,9 @@ async fn accept(mut acceptor: Acceptor, pages: Pages, tasks: Tasks) {
     loop {
         let Accepted { stream, place } = acceptor.next().await;
         let pages = pages.clone();
-        tasks.spawn("page reader", |shutdown| async move {
+        tasks.until_stopped("page reader", async move {
             let _place = place;
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = serve(stream, &pages) => {}
-            }
+            serve(stream, &pages).await;
         });
     }
 }

@@ -78,12 +78,8 @@ impl Dispatch {
                 }
             });
         }
-        tasks.spawn("requests without a leader", |shutdown| async move {
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = forwarder.serve_parked(move |parked| dispatch.serve_parked(parked)) => {}
-            }
+        tasks.until_stopped("requests without a leader", async move {
+            forwarder.serve_parked(move |parked| dispatch.serve_parked(parked)).await
         });
     }
 

@@ -67,13 +67,7 @@ impl Server {
         let acceptor = Acceptor::new(network.bind(address).map_err(failed)?, usize::MAX);
         let local = acceptor.local_addr().map_err(failed)?;
         let (desk, owner) = (Arc::new(Desk { console, gate }), tasks.clone());
-        tasks.spawn("console", |shutdown| async move {
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = accept(acceptor, desk, owner) => {}
-            }
-        });
+        tasks.until_stopped("console", accept(acceptor, desk, owner));
         Ok(Self { local })
     }
 
@@ -92,13 +86,9 @@ async fn accept(mut acceptor: Acceptor, desk: Arc<Desk>, tasks: Tasks) {
             continue;
         };
         let desk = Arc::clone(&desk);
-        tasks.spawn("browser", |shutdown| async move {
+        tasks.until_stopped("browser", async move {
             let _place = place;
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = serve(stream, &desk, &browser) => {}
-            }
+            serve(stream, &desk, &browser).await;
         });
     }
 }

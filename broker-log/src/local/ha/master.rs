@@ -57,13 +57,8 @@ impl HaMaster {
     ) {
         let master = Arc::new(Self { log, slaves, config, replicated, ids: AtomicU64::new(1) });
         let connections = tasks.clone();
-        tasks.spawn("ha accept", |shutdown| async move {
-            let acceptor = Acceptor::new(listener, SLAVES_MAX);
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = master.accept(acceptor, &connections) => {}
-            }
+        tasks.until_stopped("ha accept", async move {
+            master.accept(Acceptor::new(listener, SLAVES_MAX), &connections).await;
         });
     }
 
@@ -71,13 +66,9 @@ impl HaMaster {
         loop {
             let Accepted { stream, place } = acceptor.next().await;
             let (master, from) = (self.clone(), stream.peer());
-            tasks.spawn(format!("ha slave {from}"), |shutdown| async move {
+            tasks.until_stopped(format!("ha slave {from}"), async move {
                 let _place = place;
-                tokio::select! {
-                    biased;
-                    () = shutdown.requested() => {}
-                    () = master.serve(stream, from) => {}
-                }
+                master.serve(stream, from).await;
             });
         }
     }

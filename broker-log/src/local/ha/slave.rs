@@ -123,13 +123,7 @@ pub(super) struct HaSlave {
 impl HaSlave {
     /// Follows the master whose address `master` holds, until the tasks are stopped.
     pub(super) fn start(self, tasks: &Tasks, mut master: watch::Receiver<Option<String>>) {
-        tasks.spawn("ha follow", |shutdown| async move {
-            tokio::select! {
-                biased;
-                () = shutdown.requested() => {}
-                () = self.run(&mut master) => {}
-            }
-        });
+        tasks.until_stopped("ha follow", async move { self.run(&mut master).await });
     }
 
     async fn run(&self, master: &mut watch::Receiver<Option<String>>) {
