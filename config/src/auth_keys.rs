@@ -112,7 +112,7 @@ impl AuthKeys {
             (
                 !self.authorization_enabled || self.authentication_enabled,
                 "authorizationEnabled",
-                "true only with authenticationEnabled=true, else anybody can say that he is somebody else",
+                "true only with authenticationEnabled=true, or a client could give any user name",
             ),
             (
                 !self.acl_enable || !self.authentication_enabled,

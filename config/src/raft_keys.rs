@@ -26,7 +26,7 @@ daemon::settings! {
         heartbeat: Millis = Millis(50), "raftHeartbeatInterval" in 5..=60_000;
         /// The shortest time without a leader before an election, in milliseconds.
         election_min: Millis = Millis(150), "raftElectionTimeoutMin" in 10..=600_000;
-        /// The longest, in milliseconds. Also how long a leader that is cut off may go on: nobody else is elected before.
+        /// The longest, in milliseconds. Also how long a leader that is cut off may go on: no other replica is elected before.
         election_max: Millis = Millis(300), "raftElectionTimeoutMax" in 20..=600_000;
     }
 }

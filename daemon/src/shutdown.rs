@@ -85,7 +85,7 @@ async fn listen(shutdown: Shutdown, signals: [(&'static str, Signal); 3]) {
             std::process::exit(EXIT_SECOND_SIGNAL);
         }
         if shutdown.is_requested() {
-            tracing::warn!("{name} while stopping: waiting for nobody any more");
+            tracing::warn!("{name} while stopping: the server no longer waits");
             shutdown.hurry();
         } else {
             tracing::info!("{name}: stopping");

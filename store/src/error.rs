@@ -34,10 +34,10 @@ pub enum StoreError {
     #[error("the store is closing")]
     ShuttingDown,
     /// The disk failed, and what it kept is unknown: this put may appear or not.
-    #[error("the disk failed, nobody knows what was kept")]
+    #[error("the disk failed, and what it kept is unknown")]
     Failed,
     /// The put was written, and its group has not committed it yet: it may appear or not.
-    #[error("it was written, and nobody here knows whether it stays")]
+    #[error("it was written, and whether it stays is unknown")]
     Unconfirmed,
     /// The records of one put do not fit into one segment.
     #[error("{bytes} bytes do not fit into a segment of {segment_bytes} bytes")]
@@ -128,7 +128,7 @@ pub enum StoreError {
         position: u64,
     },
     /// The store was opened on a log that its caller writes.
-    #[error("the commit log is written by somebody else")]
+    #[error("the commit log has another writer")]
     ForeignLog,
     /// A name that cannot be a directory of consume queues.
     #[error("{name:?} cannot be the name of a topic's directory")]

@@ -43,7 +43,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
         "when the leader last changed; 0 if it has not",
         at,
     )?;
-    one("rocketmq_raft_last_failover_seconds", "how long nobody was known to lead then", took)?;
+    one("rocketmq_raft_last_failover_seconds", "how long no leader was known then", took)?;
     let help = "how often the leader changed since this broker was started";
     page.counter("rocketmq_raft_failovers", help, vec![(of_node(), failover.count)])?;
     let help = "how often this replica gave the lead away because its machine was not well";

@@ -23,7 +23,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
         ("rocketmq_transaction_checks", "questions to producers about transactions", &counters.asked),
         (
             "rocketmq_transactions_expired",
-            "transactions that nobody ended although producers were asked",
+            "transactions that no producer ended, although the broker checked back",
             &counters.expired,
         ),
     ] {

@@ -167,7 +167,10 @@ impl TlsFiles {
         let days = (expires_at as i64 - unix_ms / 1000).div_euclid(DAY.as_secs() as i64);
         let file = &self.keys.server_cert;
         if days < 0 {
-            tracing::error!(file, "the server's certificate has expired: whoever checks it does not connect");
+            tracing::error!(
+                file,
+                "the server's certificate has expired: clients that check it do not connect"
+            );
         } else if days < DAYS_LEFT_MIN {
             tracing::warn!(file, days, "the server's certificate expires soon");
         }

@@ -124,7 +124,7 @@ pub(super) fn rebuild(injector: &Injector, member: Member) -> Result<Option<Stri
         return Ok(None);
     }
     let leader = injector.wait_for_leader(LEADS_WITHIN).filter(|leader| *leader != member);
-    let Some(leader) = leader else { return Ok(Some("nobody else leads".to_owned())) };
+    let Some(leader) = leader else { return Ok(Some("no other replica leads".to_owned())) };
     // The disk is emptied only when its replica has left the group. Otherwise a fault of another replica would cost the group its majority.
     if !remove_member(injector, leader, member) {
         return Ok(Some(format!("n{leader} does not remove n{member}, which keeps its disk")));

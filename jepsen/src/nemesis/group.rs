@@ -19,7 +19,7 @@ const FOUNDING_MS: u64 = 1_500;
 /// Takes a running follower out of the group, wipes its disk and lets it join again as a new replica.
 pub(super) fn replace(injector: &Injector, scene: &Scene, dice: &mut Dice) -> Result<Struck> {
     let Ok(followers) = pick(Target::Follower, scene, dice) else {
-        return Ok(Struck::skipped("nobody follows"));
+        return Ok(Struck::skipped("there is no follower"));
     };
     let member = followers[0];
     Ok(match super::damage::rebuild(injector, member)? {
@@ -58,7 +58,7 @@ pub(super) fn retention_lag(injector: &Injector, scene: &Scene, dice: &mut Dice)
         return Ok(Struck::skipped("the run keeps everything"));
     }
     let Ok(followers) = pick(Target::Follower, scene, dice) else {
-        return Ok(Struck::skipped("nobody follows"));
+        return Ok(Struck::skipped("there is no follower"));
     };
     let lagging = followers[0];
     let first = |member| first_kept(injector, member);

@@ -16,7 +16,7 @@ pub(super) type Laid = Result<(Effect, Vec<Member>, String), &'static str>;
 pub(super) fn partition(split: Split, scene: &Scene, dice: &mut Dice) -> Laid {
     let brokers = &scene.brokers;
     if brokers.len() < 2 && scene.names.is_empty() {
-        return Err("there is nobody to cut off from");
+        return Err("there is no other server");
     }
     match split {
         Split::Halves => {
@@ -25,7 +25,7 @@ pub(super) fn partition(split: Split, scene: &Scene, dice: &mut Dice) -> Laid {
             let side = shuffled[..(shuffled.len() / 2).max(1)].to_vec();
             Ok(isolated(side, scene, dice))
         }
-        Split::Leader => Ok(isolated(vec![scene.leader.ok_or("nobody leads")?], scene, dice)),
+        Split::Leader => Ok(isolated(vec![scene.leader.ok_or("there is no leader")?], scene, dice)),
         Split::Single => Ok(isolated(vec![*dice.pick(brokers).ok_or("there is no broker")?], scene, dice)),
         Split::OneWay => {
             let mut pair = brokers.clone();
@@ -86,7 +86,7 @@ pub(super) fn weather(weather: Weather, scene: &Scene, dice: &mut Dice) -> Laid 
     let all: Vec<(Member, Member)> = pairs(&scene.brokers);
     let chosen: Vec<(Member, Member)> = match weather {
         Weather::SlowLeader => {
-            let leader = scene.leader.ok_or("nobody leads")?;
+            let leader = scene.leader.ok_or("there is no leader")?;
             all.into_iter().filter(|(from, to)| *from == leader || *to == leader).collect()
         }
         // Only one broker's links are dead: with all of them dead there would be no network at all.

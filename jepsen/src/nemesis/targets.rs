@@ -22,8 +22,8 @@ pub(super) fn pick(target: Target, scene: &Scene, dice: &mut Dice) -> Result<Vec
         scene.brokers.iter().copied().filter(|member| Some(*member) != scene.leader).collect();
     dice.shuffle(&mut others);
     match target {
-        Target::Leader => scene.leader.map(|leader| vec![leader]).ok_or("nobody leads"),
-        Target::Follower => others.first().map(|one| vec![*one]).ok_or("nobody follows"),
+        Target::Leader => scene.leader.map(|leader| vec![leader]).ok_or("there is no leader"),
+        Target::Follower => others.first().map(|one| vec![*one]).ok_or("there is no follower"),
         Target::One => dice.pick(&scene.brokers).map(|one| vec![*one]).ok_or("there is no broker"),
         Target::Majority => {
             let count = scene.brokers.len() / 2 + 1;

@@ -299,7 +299,7 @@ impl Wire {
     pub async fn commit_oneway(&self, member: Member, group: &str, queue: u32, offset: u64) -> Ended {
         let address = self.cluster.broker(member).to_string();
         match self.client.oneway(&address, commit_request(&self.cluster.topic, group, queue, offset)).await {
-            Ok(()) => Ended::Unknown("nobody was asked for an answer".to_owned()),
+            Ok(()) => Ended::Unknown("a one-way request has no answer".to_owned()),
             Err(error) => Ended::Fail(error.to_string()),
         }
     }

@@ -110,7 +110,7 @@ fn locate(places: &mut Places, by_value: &HashMap<u64, &Sent>, finding: &mut Fin
             let Some(value) = *value else { continue };
             if value == Answer::GARBLED {
                 finding.anomaly("garbled", || {
-                    format!("queue {queue} offset {offset} holds what nobody could send")
+                    format!("queue {queue} offset {offset} holds what no producer could send")
                 });
                 continue;
             }
