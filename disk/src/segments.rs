@@ -363,9 +363,9 @@ impl Segments {
         let is_full = || self.disk.space(&self.directory).is_ok_and(is_short);
         if is_full() {
             self.release_now();
-        }
-        if is_full() {
-            return Err(DiskError::io("allocate", &self.directory, io::ErrorKind::StorageFull.into()));
+            if is_full() {
+                return Err(DiskError::io("allocate", &self.directory, io::ErrorKind::StorageFull.into()));
+            }
         }
         Ok(())
     }

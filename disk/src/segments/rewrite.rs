@@ -56,7 +56,7 @@ impl Segments {
                     // Unreadable bytes stay as they are until a repair replaces them.
                     read_around(&**file, range, &mut |at, bytes| file.write_at(at, bytes)).map_err(failed)?;
                 }
-                file.sync_data().map_err(|error| DiskError::io("sync", &segment.path, error))?;
+                self.sync_segment(&segment)?;
             }
             start += self.segment_bytes;
         }
