@@ -45,5 +45,5 @@ pub use hooks::{Arrival, ArrivalListener, Fatal, Hooks, NoListener};
 pub use lookup::{Boundary, KeyQuery, KeyResult};
 pub use moment::Moment;
 pub use read::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};
-pub use retention::{RetentionConfig, RetentionDecision, RetentionView, decide};
+pub use retention::{RetentionConfig, RetentionDecision};
 pub use store::MessageStore;

@@ -295,17 +295,21 @@ impl Maintenance {
         Ok(dropped)
     }
 
-    /// Measures the disk. If it is so full that messages would be deleted early or refused, deleted segments first give all their room back.
+    /// Measures the disk, when deleted segments have given back the room that it needs.
     pub(crate) fn space_for_retention(&self) -> Result<Space, StoreError> {
         let space = self.fuller_space()?;
+        if self.release_if_short(&space) { self.fuller_space() } else { Ok(space) }
+    }
+
+    /// If the disk is so full that messages would be deleted early or refused, deleted segments give all their room back now.
+    fn release_if_short(&self, space: &Space) -> bool {
         let retention = self.state.retention.read().clone();
-        if space.used_ratio() * 100.0
-            <= f64::from(retention.used_percent_forced.min(retention.used_percent_refused))
-        {
-            return Ok(space);
+        let percent_max = retention.used_percent_forced.min(retention.used_percent_refused);
+        let is_short = space.used_ratio() * 100.0 > f64::from(percent_max);
+        if is_short {
+            self.state.segments.release_now();
         }
-        self.state.segments.release_now();
-        self.fuller_space()
+        is_short
     }
 
     /// Log and queues may lie on different disks: the fuller one decides.
@@ -314,7 +318,7 @@ impl Maintenance {
         Ok(if queues.used_ratio() > log.used_ratio() { queues } else { log })
     }
 
-    fn decide(&self, space: &Space, asked: bool) -> Result<RetentionDecision, StoreError> {
+    pub(crate) fn decide(&self, space: &Space, asked: bool) -> Result<RetentionDecision, StoreError> {
         let state = &self.state;
         let retention = state.retention.read();
         let mut segments: Vec<(u64, i64)> =
@@ -330,7 +334,12 @@ impl Maintenance {
             excess_bytes: space.above(retention.used_percent_forced),
             asked,
             segments: &segments,
-            keep_from: state.applied().min(self.covered()),
+            // The owner of a log stores a checkpoint before it deletes.
+            keep_from: if self.flush.is_some() {
+                state.applied().min(self.covered())
+            } else {
+                state.applied()
+            },
         };
         Ok(decide(&retention, view))
     }
@@ -363,8 +372,7 @@ impl Maintenance {
 
     /// Removes from queues and index everything before `start`.
     pub(crate) fn trim(&self, start: u64) -> Result<(), StoreError> {
-        // A disk that is short of room gets that of the deleted segments now.
-        self.space_for_retention()?;
+        self.release_if_short(&self.fuller_space()?);
         for queue in self.state.queues.list().iter() {
             queue.trim(start)?;
         }

@@ -13,6 +13,7 @@ use crate::commit_log::{AppendRequest, Fetched, Replication};
 use crate::consume_queue::{ConsumeQueue, QueueOffsetAssigner};
 use crate::error::StoreError;
 use crate::moment::Moment;
+use crate::retention::RetentionDecision;
 use crate::store::MessageStore;
 
 impl MessageStore {
@@ -91,9 +92,9 @@ impl MessageStore {
         QueueOffsetAssigner::new(self.state.queues.clone())
     }
 
-    /// The room on the fuller of the store's disks, by which the log's owner decides what to delete (Raft mode). It may wait for the disk.
-    pub fn space_for_retention(&self) -> Result<disk::Space, StoreError> {
-        self.maintenance.space_for_retention()
+    /// Which segments the log's owner may delete (Raft mode); at any hour when an operator has `asked`. It may wait for the disk.
+    pub fn decide_retention(&self, asked: bool) -> Result<RetentionDecision, StoreError> {
+        self.maintenance.decide(&self.maintenance.space_for_retention()?, asked)
     }
 
     /// Removes from queues and index what the log's owner has deleted (Raft mode).

@@ -66,7 +66,7 @@ impl RetentionConfig {
 
 /// The input of the decision.
 #[derive(Debug, Clone, Copy)]
-pub struct RetentionView<'a> {
+pub(crate) struct RetentionView<'a> {
     /// Now, in ms.
     pub now: i64,
     /// The hour of the local day.
@@ -95,7 +95,7 @@ pub struct RetentionDecision {
 }
 
 /// Decides which segments are deleted, and whether the store takes messages.
-pub fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> RetentionDecision {
+pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> RetentionDecision {
     let used = view.used_ratio * 100.0;
     let forced = config.forced_enabled && used > f64::from(config.used_percent_forced);
     let due = view.asked
