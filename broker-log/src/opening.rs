@@ -97,7 +97,7 @@ fn open_local(opening: Opening) -> Result<Opened, OperationError> {
     let Opening { config, identity, disk, hooks, tables, owner, runtime, network, ports, .. } = opening;
     let keys = config.get();
     let store = MessageStore::open(store_config::store_config(&keys), Arc::clone(&disk), hooks)?;
-    let files = StateFiles::open(disk, &keys.root_dir(), tables, Arc::clone(&store))?;
+    let files = StateFiles::open(disk, &keys, tables, Arc::clone(&store))?;
     owner.store_opened(&store, StoreOrigin::Classic)?;
     let log = LocalLog::open(LocalParts {
         store: Arc::clone(&store),

@@ -1,7 +1,7 @@
 //! The keys for the broker's identity and its treatment of clients. Source of names and defaults: RocketMQ 5.3.3
 //! `BrokerConfig`, `NettyServerConfig`.
 
-use daemon::{Millis, Seconds};
+use daemon::{ByteCount, Millis, Seconds};
 
 daemon::settings! {
     /// Identity, network, topics and groups, consumption, protection.
@@ -101,6 +101,8 @@ daemon::settings! {
         held_pulls_max: usize = 100_000, "heldPullsMax" in 1..=10_000_000;
         /// How often consumer offsets are written to their file, in milliseconds.
         flush_consumer_offset: Millis = Millis(5_000), "flushConsumerOffsetInterval" in 100..=600_000;
+        /// A table whose file has at least so many bytes is not written whole for each change: a journal beside it gets the changes.
+        table_journal_min: ByteCount = ByteCount(64 << 10), "tableJournalMinBytes" in 0..=1 << 40;
         /// Whether consumers that fall far behind are sent to a slave.
         slave_read: bool = false, "slaveReadEnable", live;
         /// Whether lite pull consumers are served.
@@ -111,7 +113,7 @@ daemon::settings! {
         filter_retries: bool = false, "filterSupportRetry", live;
         /// Whether an offset reset happens here instead of in the clients.
         server_side_reset: bool = true, "useServerSideResetOffset", live;
-        /// Threads that read messages far from the tail, so that a slow disk holds up nobody else.
+        /// Threads that read messages far from the tail, so that a slow disk holds up no other request.
         cold_read_threads: usize = 2, "pullMessageThreadPoolNums" in 1..=256;
         /// Most pulls that wait for one of those threads; beyond it they are told to come back.
         cold_reads_max: usize = 10_000, "pullThreadPoolQueueCapacity" in 1..=1_000_000;

@@ -61,6 +61,12 @@ pub enum Bug {
     FullDiskEnds,
     /// A replica that has copied a store is refused when the leader missed its answer.
     CopyRefused,
+    /// A classic store counts as a replica's as soon as it has the directory of Raft's files.
+    DirectoryMeansGroup,
+    /// A classic store that becomes a replica has its tables only in memory until it has applied an entry.
+    ClassicTablesUnsaved,
+    /// A replica that was killed while a snapshot replaced its log starts with the tables of the old one.
+    TablesOutliveLog,
     /// A new leader does not look for messages that the lost one may not have answered.
     UnansweredForgotten,
     /// A follower that has lost its leader begins an election without asking whether the others have lost it too.
@@ -119,6 +125,9 @@ mod chosen {
         ("empty-log-begins-late", Bug::EmptyLogBeginsLate),
         ("full-disk-ends", Bug::FullDiskEnds),
         ("copy-refused", Bug::CopyRefused),
+        ("directory-means-group", Bug::DirectoryMeansGroup),
+        ("classic-tables-unsaved", Bug::ClassicTablesUnsaved),
+        ("tables-outlive-log", Bug::TablesOutliveLog),
         ("unanswered-forgotten", Bug::UnansweredForgotten),
         ("election-unasked", Bug::ElectionUnasked),
         ("acks-unlogged", Bug::AcksUnlogged),

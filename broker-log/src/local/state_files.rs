@@ -28,6 +28,8 @@ use crate::{LogError, LogOwner, OnApplied, OperationError};
 const WAITING_MAX: usize = 20_000;
 /// The delay before a failed write of a file is repeated.
 const RETRY: Duration = Duration::from_secs(1);
+/// After so many of its periods the file of a table that is written from time to time gets what its journal has: other programs read it.
+const JOURNAL_PERIODS_MAX: u32 = 60;
 
 /// The tables of one broker and their files.
 #[derive(Debug)]
@@ -55,6 +57,8 @@ struct Saved {
     /// The number of changes that file and journal hold.
     changes: u64,
     journal: Journal,
+    /// How often the file was due since its journal began.
+    periods: u32,
 }
 
 impl std::fmt::Debug for Shared {
@@ -86,11 +90,11 @@ impl StateFiles {
     /// Reads all files into the tables. A missing or empty file is an empty table; an unreadable one is an error.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
-        root: &Path,
+        config: &Config,
         tables: Arc<Tables>,
         store: Arc<MessageStore>,
     ) -> Result<Self, OperationError> {
-        let directory = root.join("config");
+        let directory = config.root_dir().join("config");
         // What the tables have from now on must survive a power cut: see `disk::take_directory`.
         let taken = disk.create_dir_all(&directory).and_then(|()| disk.sync_dir(&directory));
         taken.map_err(|source| OperationError::ConfigDirectory {
@@ -101,15 +105,15 @@ impl StateFiles {
         for (id, file) in tables.files() {
             let path = directory.join(file.name());
             let base = load(&*disk, &path, file)?;
-            let opened = Journal::open(Arc::clone(&disk), &path, base);
-            let (journal, changes) = opened.map_err(|error| OperationError::Disk(Arc::new(error)))?;
+            let mut journal = Journal::new(Arc::clone(&disk), &path, config.broker.table_journal_min.0);
+            let changes = journal.read(base).map_err(|error| OperationError::Disk(Arc::new(error)))?;
             for change in changes {
                 // The other tables have their own files, so the effects are dropped.
                 if let Err(error) = tables.get(id).and_then(|table| table.apply(&change)) {
                     tracing::error!(path = %path.display(), %error, "a change of this table is left out");
                 }
             }
-            saved.insert(id, Saved { changes: file.changes(), journal });
+            saved.insert(id, Saved { changes: file.changes(), journal, periods: 0 });
         }
         let (waiting, saved) = (Mutex::default(), Mutex::new(saved));
         let has_deleted = AtomicBool::new(false);
@@ -278,7 +282,7 @@ impl Shared {
         for ((id, file), before) in self.tables.files().zip(before) {
             if (has_deleted || file.changes() != before) && saved[&id].changes != file.changes() {
                 // A failure of one file does not keep the others from being written.
-                let written = self.write(id, file, &mut saved);
+                let written = self.write_changed(id, file, &mut saved);
                 cleared = cleared.and(written);
             }
         }
@@ -312,27 +316,55 @@ impl Shared {
         }
     }
 
+    /// Writes the table's file.
     fn write(&self, id: TableId, file: &dyn TableFile, saved: &mut SavedTables) -> Result<(), LogError> {
+        let saved = of_table(saved, id);
+        saved.journal.close();
         // The order matters. Changes made after the count are written again next time, and the messages that the text refers to
         // reach the disk before it.
         let (changes, text) = (file.changes(), file.text());
         if file.keep() == Keep::FromTimeToTime {
             self.store.flush()?;
         }
-        let saved = of_table(saved, id);
         saved.journal.replace_table(&text)?;
-        saved.changes = changes;
+        (saved.changes, saved.periods) = (changes, 0);
         Ok(())
     }
 
-    /// Writes the file of this name, if its table changed since the last write.
+    /// Appends what has changed in a large table to its journal, and writes the file of any other.
+    fn write_changed(
+        &self,
+        id: TableId,
+        file: &dyn TableFile,
+        saved: &mut SavedTables,
+    ) -> Result<(), LogError> {
+        let Saved { changes: saved_changes, journal, .. } = of_table(saved, id);
+        let (changes, room) = (file.changes(), journal.room());
+        let unsaved = if file.keep() == Keep::FromTimeToTime { file.take_unsaved(room) } else { None };
+        let Some(unsaved) = unsaved.filter(|_| room > 0) else { return self.write(id, file, saved) };
+        self.store.flush().inspect_err(|_| journal.close())?;
+        journal.append(&unsaved.iter().map(|change| &change.bytes[..]).collect::<Vec<_>>())?;
+        *saved_changes = changes;
+        Ok(())
+    }
+
+    /// Puts on the disk what has changed in the table with this file. Called once in each of its periods.
     fn save(&self, name: &str) -> Result<(), LogError> {
         let mut saved = self.saved.lock();
         let Some((id, file)) = self.tables.files().find(|(_, file)| file.name() == name) else {
             return Ok(());
         };
-        let is_whole = saved[&id].changes == file.changes() && !saved[&id].journal.exists();
-        if is_whole { Ok(()) } else { self.write(id, file, &mut saved) }
+        let Saved { changes, journal, periods } = of_table(&mut saved, id);
+        *periods = periods.saturating_add(u32::from(journal.exists()));
+        let may_stay =
+            file.keep() == Keep::FromTimeToTime && journal.takes_changes() && *periods < JOURNAL_PERIODS_MAX;
+        if journal.exists() && !may_stay {
+            self.write(id, file, &mut saved)
+        } else if *changes != file.changes() {
+            self.write_changed(id, file, &mut saved)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use store::{FlushDiskType, Hooks, NoListener, Put, StoreConfig};
 use super::*;
 use crate::local::ha::HaRole;
 use crate::local::local_log::{LocalLog, LocalParts};
-use crate::state::test_table::{TestTable, delete, put};
+use crate::state::test_table::{TestTable, config_at, delete, put};
 use crate::state::{Stamp, Table};
 use crate::{BrokerLog, OperationError, StoreOrigin};
 
@@ -68,7 +68,7 @@ fn open_beside(disk: &Arc<MemDisk>, log_disk: &MemDisk) -> Opened {
     };
     let store = MessageStore::open(config, Arc::new(log_disk.clone()), hooks).expect("a store");
     let tables = Arc::new(Tables::new(tables));
-    let files = StateFiles::open(disk, Path::new(ROOT), tables, Arc::clone(&store)).expect("readable files");
+    let files = StateFiles::open(disk, &config_at(ROOT), tables, Arc::clone(&store)).expect("readable files");
     Opened {
         topics,
         groups,
@@ -381,4 +381,65 @@ fn a_change_that_brings_the_old_text_back_is_not_undone_by_the_old_journal() {
     propose(&open(&disk), &[put(TableId::Topics, "T", 1)]).unwrap();
     disk.crash();
     assert_eq!(open(&disk).topics.get("T"), Some(1));
+}
+
+const OFFSETS: &str = "/store/config/consumerOffset.json";
+const OFFSETS_JOURNAL: &str = "/store/config/consumerOffset.json.changes";
+
+/// Tables whose offsets are too many to be written each time that their file is due.
+fn open_with_many_offsets(disk: &Arc<MemDisk>) -> Opened {
+    let opened = open(disk);
+    commit_and_save(&opened, &"long".repeat(20_000), 1).unwrap();
+    opened
+}
+
+fn commit_and_save(opened: &Opened, topic: &str, number: i64) -> Result<(), LogError> {
+    propose(opened, &[offset(topic, number)])?;
+    opened.files.shared.save("consumerOffset.json")
+}
+
+#[test]
+fn the_file_of_many_offsets_is_written_when_its_journal_is_as_large_or_old_and_at_a_stop() {
+    let disk = Arc::new(MemDisk::new());
+    let opened = open_with_many_offsets(&disk);
+    let grow = || ["a", "b"].map(|name| commit_and_save(&opened, &name.repeat(50_000), 1).unwrap()).len();
+    let wait =
+        || (0..JOURNAL_PERIODS_MAX).map(|_| opened.files.shared.save("consumerOffset.json").unwrap()).count();
+    let close = || opened.files.close(&opened.effects).map(|()| 1).unwrap();
+    for (number, write) in (0..).zip([&grow as &dyn Fn() -> usize, &wait, &close]) {
+        let before = text_of(&disk, OFFSETS);
+        commit_and_save(&opened, "T", number).unwrap();
+        opened.files.shared.save("consumerOffset.json").unwrap();
+        assert_eq!(text_of(&disk, OFFSETS), before);
+        assert!(text_of(&disk, OFFSETS_JOURNAL).is_some_and(|journal| journal.len() < 100));
+        assert_eq!(open(&disk).offsets.get("T"), Some(number));
+        write();
+        assert_eq!(text_of(&disk, OFFSETS), Some(opened.offsets.text()), "{number}");
+        assert_eq!(text_of(&disk, OFFSETS_JOURNAL), None);
+    }
+}
+
+#[test]
+fn the_journal_brings_no_offsets_of_a_deleted_topic_back() {
+    let disk = Arc::new(MemDisk::new());
+    let opened = open_with_many_offsets(&disk);
+    propose(&opened, &[topic("T")]).unwrap();
+    commit_and_save(&opened, "T", 5).unwrap();
+    propose(&opened, &[delete(TableId::Topics, "T")]).unwrap();
+    disk.crash();
+    assert_eq!(open(&disk).offsets.get("T"), None);
+}
+
+#[test]
+fn offsets_that_the_journal_had_no_room_for_are_not_left_out_by_the_next_ones() {
+    let disk = Arc::new(MemDisk::new());
+    let opened = open_with_many_offsets(&disk);
+    commit_and_save(&opened, "T", 1).unwrap();
+    disk.set_capacity(Some(0));
+    assert!(commit_and_save(&opened, "U", 1).is_err());
+    disk.set_capacity(None);
+    commit_and_save(&opened, "V", 1).unwrap();
+    disk.crash();
+    let after = open(&disk);
+    assert_eq!(["T", "U", "V"].map(|name| after.offsets.get(name)), [Some(1); 3]);
 }

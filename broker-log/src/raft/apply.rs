@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use disk::Segments;
+use disk::{Bug, Segments, planted};
 use parking_lot::Mutex;
 use raft_log::{Applied, ApplySink, Completions, EntryKind, Restore, SinkError, SystemState};
 use remoting::write_batching;
-use store::MessageStore;
+use store::{MessageStore, Moment};
 
 use super::snapshot;
-use super::state_file::{SavedState, StateFile};
+use super::state_file::{Loaded, StateFile};
 use crate::LogOwner;
-use crate::state::{Change, CopiedTables, Effect, Tables, decode_changes};
+use crate::state::{Change, CopiedTables, Effect, FrozenTables, Tables, decode_changes};
 
 /// The position up to which this replica has applied the log, or up to which that is durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,16 +25,21 @@ struct Mark {
     position: u64,
 }
 
+/// The saved tables.
+struct Durable {
+    file: StateFile,
+    mark: Option<Mark>,
+}
+
 /// Applies entries. Shared between the log's thread, which applies, and a timer, which saves.
 pub(super) struct Applier {
     store: Arc<MessageStore>,
     segments: Arc<Segments>,
     tables: CopiedTables,
-    file: StateFile,
     owner: Arc<dyn LogOwner>,
     /// Held while an entry is applied, and for the moment in which the tables are frozen.
     applied: Mutex<Option<Mark>>,
-    durable: Mutex<Option<Mark>>,
+    durable: Mutex<Durable>,
     saved_bytes: AtomicUsize,
 }
 
@@ -45,7 +50,7 @@ impl Applier {
         store: Arc<MessageStore>,
         segments: Arc<Segments>,
         tables: Arc<Tables>,
-        file: StateFile,
+        mut file: StateFile,
         owner: Arc<dyn LogOwner>,
         check: impl Fn(u64, u64) -> Result<(), SinkError>,
     ) -> Result<Arc<Self>, SinkError> {
@@ -53,9 +58,13 @@ impl Applier {
         let mut mark = None;
         // While a snapshot replaces the log, the log does not reach the position at which these tables were saved. The snapshot is
         // restored again, and contains its own tables.
-        let is_in_log = |saved: &SavedState| (segments.start()..=segments.end()).contains(&saved.position);
-        if let Some(saved) = file.load()?.filter(is_in_log) {
-            tables.restore(&saved.tables)?;
+        let is_in_log =
+            |loaded: &Loaded| (segments.start()..=segments.end()).contains(&loaded.last().position);
+        if let Some(loaded) =
+            file.load()?.filter(|loaded| is_in_log(loaded) || planted(Bug::TablesOutliveLog))
+        {
+            loaded.restore(&tables)?;
+            let saved = loaded.last();
             // Damaged queues were truncated, and are rebuilt from the log.
             if store.applied() < saved.position {
                 let from = store.applied().max(segments.start());
@@ -65,12 +74,11 @@ impl Applier {
             }
             mark = Some(Mark { index: saved.index, position: saved.position });
         }
-        let (applied, durable) = (Mutex::new(mark), Mutex::new(mark));
+        let (applied, durable) = (Mutex::new(mark), Mutex::new(Durable { file, mark }));
         Ok(Arc::new(Self {
             store,
             segments,
             tables,
-            file,
             owner,
             applied,
             durable,
@@ -80,32 +88,52 @@ impl Applier {
 
     /// The entry behind which a start continues.
     pub(super) fn continues_behind(&self) -> Option<u64> {
-        self.durable.lock().and_then(|mark| mark.index)
+        self.durable.lock().mark.and_then(|mark| mark.index)
     }
 
     /// Makes everything applied so far durable, so that a restart continues after it.
     pub(super) fn save(&self) -> Result<(), SinkError> {
         let mut durable = self.durable.lock();
-        if *self.applied.lock() == *durable {
-            return Ok(());
-        }
+        if *self.applied.lock() == durable.mark { Ok(()) } else { self.save_to(&mut durable) }
+    }
+
+    /// The same, and leaves no journal: an earlier release reads only the file.
+    pub(super) fn save_whole(&self) -> Result<(), SinkError> {
+        let mut durable = self.durable.lock();
+        durable.file.journal.close();
+        let is_saved = *self.applied.lock() == durable.mark && !durable.file.journal.exists();
+        if is_saved { Ok(()) } else { self.save_to(&mut durable) }
+    }
+
+    fn save_to(&self, durable: &mut Durable) -> Result<(), SinkError> {
         let (moment, applied) = self.store.moment(|| self.applied.lock());
         let Some(mark) = *applied else { return Ok(()) };
-        let tables = self.tables.freeze();
+        let tables = self.tables.freeze_to_save(durable.file.journal.room());
         drop(applied);
+        // The next save does not get the changes of this one again.
+        self.write(durable, mark, moment, tables).inspect_err(|_| durable.file.journal.close())
+    }
+
+    fn write(
+        &self,
+        durable: &mut Durable,
+        mark: Mark,
+        moment: Moment,
+        tables: FrozenTables,
+    ) -> Result<(), SinkError> {
         // The checkpoint may only claim what is on this disk, whatever the flush mode of the group.
-        let from = durable.map_or(self.segments.start(), |mark| mark.position).max(self.segments.start());
+        let from = durable.mark.map_or(0, |mark| mark.position).max(self.segments.start());
         self.segments.sync(from, mark.position)?;
         self.store.log_flushed(mark.position);
         self.store.checkpoint_at(moment)?;
-        self.file.save(mark.index, mark.position, |out| {
-            tables.encode_to(out).inspect(|()| self.saved_bytes.store(out.len(), Relaxed))
+        durable.file.save(mark.index, mark.position, |out| {
+            tables.encode_to(out).inspect(|_| self.saved_bytes.store(out.len(), Relaxed))
         })?;
-        *durable = Some(mark);
+        durable.mark = Some(mark);
         Ok(())
     }
 
-    /// The size of the tables at the last save.
+    /// The bytes that the last save encoded.
     pub(super) fn saved_bytes(&self) -> usize {
         self.saved_bytes.load(Relaxed)
     }

@@ -104,10 +104,10 @@ pub(super) fn bring_up_to_date(
     let store_config = store_config::store_config(config);
     // This locks the directory: nothing is changed while a broker runs on it.
     let store = MessageStore::open_on(Arc::clone(segments), store_config, Arc::clone(disk), hooks)?;
-    let file = StateFile::new(Arc::clone(disk), &config.root_dir());
+    let mut file = StateFile::new(Arc::clone(disk), config);
     // The log has everything that the file of the tables contains.
     let saved = file.load().ok().flatten();
-    if saved.is_none_or(|saved| state.tables().restore(&saved.tables).is_err()) {
+    if saved.is_none_or(|saved| state.tables().restore(&saved.whole.tables).is_err()) {
         file.remove().map_err(|error| OperationError::Disk(Arc::new(error)))?;
     }
     let tables = Arc::new(state.tables());
@@ -119,7 +119,7 @@ pub(super) fn bring_up_to_date(
     let mut sink = Sink::new(Arc::clone(&applier));
     log.replay(&mut sink, &Translation(state)).map_err(failed)?;
     let sunk = |error: SinkError| OperationError::Raft(error.to_string());
-    applier.save().map_err(sunk)?;
+    applier.save_whole().map_err(sunk)?;
     let state = sink.system_state().and_then(|encode| encode()).map_err(sunk)?;
     store.close()?;
     log.replace_files(state).map_err(failed)

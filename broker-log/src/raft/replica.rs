@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::{Config, Identity, LiveConfig, RaftKeys, RaftPeer, number_of};
-use disk::{Disk, Segments};
+use disk::{Bug, Disk, Segments, planted};
 use parking_lot::Mutex;
 use raft_log::{Bootstrap, GroupError, RaftLog, is_of_group};
 use runtime::Runtime;
@@ -22,7 +22,7 @@ use super::sick_leader::GaveAway;
 use super::start_log::LogParts;
 use super::state_file::StateFile;
 use crate::local::StateFiles;
-use crate::state::Tables;
+use crate::state::{Extent, Tables};
 use crate::store_config;
 use crate::{LogOwner, OperationError, StoreOrigin};
 
@@ -119,8 +119,9 @@ impl RaftReplica {
         };
         let failed = |error: raft_log::LogError| OperationError::Raft(error.to_string());
         // The log records which group it belongs to; the existence of the directory proves nothing.
-        let is_of_group =
-            disk.exists(&directory) && is_of_group(&directory, disk, &segments()?).map_err(failed)?;
+        let is_of_group = disk.exists(&directory)
+            && (planted(Bug::DirectoryMeansGroup)
+                || is_of_group(&directory, disk, &segments()?).map_err(failed)?);
         let prefix_end = if is_of_group { 0 } else { inherit(&config, disk, &hooks, &tables, &*owner)? };
         let segments = segments()?;
         let log_parts = LogParts {
@@ -143,12 +144,13 @@ impl RaftReplica {
             let recovered = log_parts.recover()?;
             let (of_store, disk) = (store_config.clone(), Arc::clone(disk));
             let store = MessageStore::open_on(Arc::clone(&segments), of_store, disk.clone(), hooks.clone())?;
-            let file = StateFile::new(disk.clone(), &config.root_dir());
+            let mut file = StateFile::new(disk.clone(), &config);
             if let Some(end) = recovered.classic_end()
+                && !planted(Bug::ClassicTablesUnsaved)
                 && file.load().map_err(|error| OperationError::Disk(Arc::new(error)))?.is_none()
             {
                 // A release that kept the classic tables in memory was killed before it saved them.
-                StateFiles::open(disk.clone(), &config.root_dir(), Arc::clone(&tables), Arc::clone(&store))?;
+                StateFiles::open(disk.clone(), &config, Arc::clone(&tables), Arc::clone(&store))?;
                 keep_classic_tables(&config, &disk, &tables, end)?;
             }
             let (tables, owner) = (Arc::clone(&tables), Arc::clone(&owner));
@@ -288,11 +290,11 @@ fn inherit(
     })?;
     let end = classic.commit_log_max();
     if end > 0 {
-        StateFiles::open(Arc::clone(disk), &config.root_dir(), Arc::clone(tables), Arc::clone(&classic))?;
+        StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
         owner.store_opened(&classic, StoreOrigin::Classic)?;
     }
     classic.close()?;
-    if end > 0 {
+    if end > 0 && !planted(Bug::ClassicTablesUnsaved) {
         keep_classic_tables(config, disk, tables, end)?;
         tracing::info!(end, "a classic store becomes a replica");
     }
@@ -307,8 +309,8 @@ fn keep_classic_tables(
 ) -> Result<(), OperationError> {
     let put_tables = |out: &mut Vec<u8>| {
         out.extend(tables.snapshot());
-        Ok(())
+        Ok(Extent::Whole)
     };
-    let saved = StateFile::new(Arc::clone(disk), &config.root_dir()).save(None, position, put_tables);
+    let saved = StateFile::new(Arc::clone(disk), config).save(None, position, put_tables);
     saved.map_err(|error| OperationError::Raft(error.to_string()))
 }

@@ -193,7 +193,7 @@ impl BrokerLog for RaftReplica {
 
     fn close(&self) -> BoxFuture<'_, Result<(), OperationError>> {
         Box::pin(async {
-            if let Err(error) = self.applier.save() {
+            if let Err(error) = self.applier.save_whole() {
                 tracing::warn!(%error, "the tables were not saved; the log has them");
             }
             self.log.stop(STOP_WITHIN).await.map_err(|error| OperationError::Raft(error.to_string()))?;

@@ -1,16 +1,18 @@
 //! The tables of a replica on its own disk, with the index of the last entry that they contain. A classic store that becomes a
 //! replica saves its tables here before anything else: they contain no entry yet.
 //!
-//! Always true: the file is replaced whole, and only after the consume queues up to the same entry are durable. So a
-//! replica that starts loads the file and continues with the entries after it.
+//! Always true: the tables are saved only after the consume queues up to the same entry are durable. So a replica that starts loads
+//! them and continues with the entries after it. The file is replaced whole. A save of large tables appends their changes to its
+//! journal instead, behind the same header as the file has (docs/adr/0022).
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, bak_path, read_or_bak, replace_file};
+use config::Config;
+use disk::{Disk, DiskError, bak_path, read_or_bak};
 use raft_log::SinkError;
 
-use crate::state::StateError;
+use crate::state::{Base, CopiedTables, Extent, Journal, StateError};
 
 /// Magic of the file, `TRST`, and its version.
 const MAGIC: [u8; 8] = *b"TRST\0\0\0\x01";
@@ -19,7 +21,7 @@ const NO_INDEX: u64 = u64::MAX;
 /// Magic 8, index 8, position 8, checksum of the rest 4.
 const HEAD_BYTES: usize = 8 + 8 + 8 + 4;
 
-/// The content of the file.
+/// The content of the file, or of one save in its journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SavedState {
     /// Index of the last entry that the tables contain; `None` when they are those of the classic store before the first entry.
@@ -30,21 +32,47 @@ pub(crate) struct SavedState {
     pub(crate) tables: Vec<u8>,
 }
 
+/// The file and the saves that follow it.
+#[derive(Debug)]
+pub(crate) struct Loaded {
+    pub(crate) whole: SavedState,
+    later: Vec<SavedState>,
+}
+
+impl Loaded {
+    /// The last save.
+    pub(crate) fn last(&self) -> &SavedState {
+        self.later.last().unwrap_or(&self.whole)
+    }
+
+    /// Gives the tables the state of the last save.
+    pub(crate) fn restore(&self, tables: &CopiedTables) -> Result<(), StateError> {
+        tables.restore(&self.whole.tables)?;
+        tables.continue_with(&self.later.iter().map(|later| &later.tables[..]).collect::<Vec<_>>())
+    }
+}
+
 /// `raftState` under the store's root.
 #[derive(Debug)]
 pub(crate) struct StateFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    pub(super) journal: Journal,
 }
 
 impl StateFile {
-    pub(crate) fn new(disk: Arc<dyn Disk>, root: &Path) -> Self {
-        Self { disk, path: root.join("raftState") }
+    pub(crate) fn new(disk: Arc<dyn Disk>, config: &Config) -> Self {
+        let path = config.root_dir().join("raftState");
+        let journal = Journal::new(Arc::clone(&disk), &path, config.broker.table_journal_min.0);
+        Self { disk, path, journal }
     }
 
-    /// The state that was saved last; `None` on a new replica.
-    pub(crate) fn load(&self) -> Result<Option<SavedState>, DiskError> {
-        read_or_bak(&*self.disk, &self.path, decode)
+    /// What was saved; `None` on a new replica.
+    pub(crate) fn load(&mut self) -> Result<Option<Loaded>, DiskError> {
+        let found = read_or_bak(&*self.disk, &self.path, |bytes| Some((decode(bytes)?, Base::of(bytes))))?;
+        let (whole, base) = found.unzip();
+        let later = self.journal.read(base)?.iter().map_while(|bytes| decode(bytes)).collect();
+        Ok(whole.map(|whole| Loaded { whole, later }))
     }
 
     /// Removes the file and its copy: the tables are rebuilt from the log.
@@ -57,18 +85,21 @@ impl StateFile {
         Ok(())
     }
 
-    /// Replaces the file by the tables after the entry `index`, which ends at `position`. `put_tables` appends them to its buffer,
-    /// so that large ones are in memory once.
+    /// Saves the tables after the entry `index`, which ends at `position`. `put_tables` appends them to its buffer, so that large ones
+    /// are in memory once. It may put changes only if the journal has room.
     pub(crate) fn save(
-        &self,
+        &mut self,
         index: Option<u64>,
         position: u64,
-        put_tables: impl FnOnce(&mut Vec<u8>) -> Result<(), StateError>,
+        put_tables: impl FnOnce(&mut Vec<u8>) -> Result<Extent, StateError>,
     ) -> Result<(), SinkError> {
         let mut bytes = vec![0; HEAD_BYTES];
-        put_tables(&mut bytes)?;
+        let extent = put_tables(&mut bytes)?;
         put_head(&mut bytes, index, position);
-        Ok(replace_file(&*self.disk, &self.path, &bytes)?)
+        Ok(match extent {
+            Extent::Whole => self.journal.replace_table(&bytes),
+            Extent::Changes => self.journal.append(&[&bytes]),
+        }?)
     }
 }
 
@@ -102,25 +133,61 @@ fn checksum(index: u64, position: u64, tables: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use disk::MemDisk;
 
     use super::*;
+    use crate::state::test_table::config_at;
+
+    fn file_on(disk: &MemDisk) -> StateFile {
+        disk.create_dir_all(Path::new("/store")).expect("a directory");
+        StateFile::new(Arc::new(disk.clone()), &config_at("/store"))
+    }
+
+    fn save(file: &mut StateFile, state: &SavedState, extent: Extent) -> Result<(), SinkError> {
+        file.save(state.index, state.position, |out| {
+            out.extend_from_slice(&state.tables);
+            Ok(extent)
+        })
+    }
+
+    #[test]
+    fn a_power_cut_leaves_a_file_and_all_saves_behind_it_up_to_the_last_finished_one_or_later() {
+        for seed in 0..100 {
+            let disk = MemDisk::new();
+            let (mut file, mut finished) = (file_on(&disk), None);
+            disk.power_off_after(seed % 50);
+            for index in 0..8 {
+                let (extent, bytes) =
+                    if index % 4 == 0 { (Extent::Whole, 70_000) } else { (Extent::Changes, 900) };
+                let state = SavedState { index: Some(index), position: 0, tables: vec![7; bytes] };
+                if save(&mut file, &state, extent).is_err() {
+                    break;
+                }
+                finished = Some(index);
+            }
+            disk.crash_with(seed);
+            let loaded = file_on(&disk).load().expect("readable");
+            let saves = loaded.iter().flat_map(|loaded| std::iter::once(&loaded.whole).chain(&loaded.later));
+            let indexes: Vec<u64> = saves.filter_map(|state| state.index).collect();
+            assert!(indexes.last().copied() >= finished, "seed {seed}: {indexes:?}");
+            assert!(
+                indexes.iter().zip(0..).all(|(index, at)| *index == indexes[0] + at && index % 4 == at),
+                "seed {seed}: {indexes:?}"
+            );
+        }
+    }
 
     #[test]
     fn what_was_saved_last_is_loaded_and_a_damaged_file_is_not_believed() {
-        let disk = Arc::new(MemDisk::new());
-        disk.create_dir_all(Path::new("/store")).expect("a directory");
-        let file = StateFile::new(disk, Path::new("/store"));
-        assert_eq!(file.load().expect("readable"), None);
+        let mut file = file_on(&MemDisk::new());
+        assert!(file.load().expect("readable").is_none());
         let classic = SavedState { index: None, position: 4096, tables: b"tables".to_vec() };
         let state = SavedState { index: Some(7), ..classic.clone() };
         for state in [&classic, &state] {
-            let put_tables = |out: &mut Vec<u8>| {
-                out.extend_from_slice(&state.tables);
-                Ok(())
-            };
-            file.save(state.index, state.position, put_tables).expect("kept");
-            assert_eq!(file.load().expect("readable").as_ref(), Some(state));
+            save(&mut file, state, Extent::Whole).expect("kept");
+            assert_eq!(file.load().expect("readable").expect("saved").last(), state);
         }
         let mut bytes = [&[0; HEAD_BYTES][..], &state.tables].concat();
         put_head(&mut bytes, state.index, state.position);

@@ -16,6 +16,18 @@ use super::table::{Effect, Table};
 use super::table_id::TableId;
 use super::tables::Tables;
 
+/// The most bytes of changes that are kept for the journal. Beyond that the tables are saved whole.
+const UNSAVED_BYTES_MAX: usize = 32 << 20;
+
+/// What encoded tables contain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// Every table.
+    Whole,
+    /// The small tables, and the changes of the large ones since they were frozen for the last save.
+    Changes,
+}
+
 /// All tables of a replica, and the copies.
 #[derive(Debug)]
 pub(crate) struct CopiedTables {
@@ -39,13 +51,37 @@ struct Copied {
     /// The tables that have not changed since they were encoded last. Their bytes are kept from the second time on: a table that
     /// changes all the time would only take twice its memory.
     unchanged: BTreeMap<TableId, Option<Vec<u8>>>,
+    /// The changes since the last save. Absent unless they lead from there to the present copies.
+    unsaved: Option<Unsaved>,
+}
+
+#[derive(Debug, Default)]
+struct Unsaved {
+    changes: Vec<Change>,
+    bytes: usize,
+}
+
+impl Unsaved {
+    fn with(mut self, changes: Vec<Change>) -> Option<Self> {
+        self.bytes += bytes_of(&changes);
+        self.changes.extend(changes);
+        (self.bytes <= UNSAVED_BYTES_MAX).then_some(self)
+    }
+}
+
+fn bytes_of(changes: &[Change]) -> usize {
+    changes.iter().map(Change::encoded_bytes).sum()
 }
 
 enum Step {
     Apply(Vec<Change>),
     Restore(Vec<Change>),
-    /// Encodes the copies at this point, unless the snapshot that needs it was dropped.
-    Encode(Weak<Encoded>),
+    /// Encodes the copies at this point, unless the snapshot that needs it was dropped. A save takes the changes instead, if they have
+    /// fewer bytes than its `room`.
+    Encode {
+        wanted: Weak<Encoded>,
+        room: Option<usize>,
+    },
 }
 
 impl Debug for Step {
@@ -53,13 +89,13 @@ impl Debug for Step {
         f.write_str(match self {
             Self::Apply(_) => "Apply",
             Self::Restore(_) => "Restore",
-            Self::Encode(_) => "Encode",
+            Self::Encode { .. } => "Encode",
         })
     }
 }
 
 /// Receives the encoded copies.
-type Encoded = Mutex<Option<Vec<Change>>>;
+type Encoded = Mutex<Option<(Extent, Vec<Change>)>>;
 
 /// All tables at one position of the log.
 #[derive(Debug)]
@@ -83,7 +119,7 @@ impl CopiedTables {
             }
         }
         let behind = Mutex::new(VecDeque::from([Step::Restore(content)]));
-        let copied = Copied { tables: Tables::new(copies), unchanged: BTreeMap::new() };
+        let copied = Copied { tables: Tables::new(copies), unchanged: BTreeMap::new(), unsaved: None };
         let copies = Copies { tables: Mutex::new(copied), behind };
         Self { tables, small, copies: Arc::new(copies) }
     }
@@ -108,12 +144,38 @@ impl CopiedTables {
         Ok(())
     }
 
-    /// Captures the current tables. The time does not depend on their size. No change may be applied meanwhile.
+    /// Brings restored tables to the state of the last of these encodings, which are consecutive ones with `Extent::Changes`.
+    pub(crate) fn continue_with(&self, encoded: &[&[u8]]) -> Result<(), StateError> {
+        let mut small = Vec::new();
+        for bytes in encoded {
+            let torn = StateError::Torn { at: bytes.len() };
+            let Some((&count, rest)) = bytes.split_first() else { return Err(torn) };
+            small = decode_changes(rest)?;
+            if small.len() < usize::from(count) {
+                return Err(torn);
+            }
+            // The store has had the effects.
+            self.apply(small.split_off(count.into()))?;
+        }
+        self.tables.restore_each(&small)
+    }
+
+    /// Captures the current tables, whole. The time does not depend on their size. No change may be applied meanwhile.
     pub(crate) fn freeze(&self) -> FrozenTables {
+        self.freeze_with(None)
+    }
+
+    /// The same for a save. It gets only the changes since the last call, if they are known and fit into `room` bytes.
+    pub(crate) fn freeze_to_save(&self, room: usize) -> FrozenTables {
+        self.freeze_with(Some(room))
+    }
+
+    fn freeze_with(&self, room: Option<usize>) -> FrozenTables {
         let encode = |table: &Arc<dyn Table>| Change { table: table.id(), bytes: table.snapshot() };
-        let small = self.small.iter().map(encode).collect();
+        let small: Vec<Change> = self.small.iter().map(encode).collect();
+        let room = room.map(|room| room.saturating_sub(bytes_of(&small)));
         let large = Arc::<Encoded>::default();
-        self.copies.behind.lock().push_back(Step::Encode(Arc::downgrade(&large)));
+        self.copies.behind.lock().push_back(Step::Encode { wanted: Arc::downgrade(&large), room });
         FrozenTables { small, copies: Arc::clone(&self.copies), large }
     }
 
@@ -140,7 +202,7 @@ impl CopiedTables {
 impl Copies {
     /// Repeats the steps of the tables in their order, until `is_enough` returns true.
     fn move_on(&self, is_enough: impl Fn() -> bool) -> Result<(), StateError> {
-        let Copied { tables, unchanged } = &mut *self.tables.lock();
+        let Copied { tables, unchanged, unsaved } = &mut *self.tables.lock();
         while !is_enough() {
             let Some(step) = self.behind.lock().pop_front() else { break };
             match step {
@@ -150,17 +212,24 @@ impl Copies {
                     if tables.apply(&changes)?.iter().any(|effect| effect.deleted().is_some()) {
                         unchanged.clear();
                     }
+                    *unsaved = unsaved.take().and_then(|unsaved| unsaved.with(changes));
                 }
                 Step::Restore(mut snapshots) => {
                     snapshots.retain(|snapshot| tables.get(snapshot.table).is_ok());
                     unchanged.clear();
+                    *unsaved = None;
                     tables.restore_each(&snapshots)?;
                 }
-                Step::Encode(wanted) => {
-                    if let Some(wanted) = wanted.upgrade() {
-                        *wanted.lock() =
-                            Some(tables.all().iter().map(|table| encode(&**table, unchanged)).collect());
-                    }
+                Step::Encode { wanted, room } => {
+                    let fitting = room.and_then(|room| {
+                        unsaved.replace(Unsaved::default()).filter(|unsaved| unsaved.bytes < room)
+                    });
+                    let Some(wanted) = wanted.upgrade() else { continue };
+                    let whole = tables.all().iter().map(|table| encode(&**table, unchanged));
+                    *wanted.lock() = Some(match fitting {
+                        Some(unsaved) => (Extent::Changes, unsaved.changes),
+                        None => (Extent::Whole, whole.collect()),
+                    });
                 }
             }
         }
@@ -181,16 +250,22 @@ fn encode(table: &dyn Table, unchanged: &mut BTreeMap<TableId, Option<Vec<u8>>>)
 }
 
 impl FrozenTables {
-    /// Appends all tables to `out`, like [`Tables::snapshot`]. May take long.
-    pub(crate) fn encode_to(self, out: &mut Vec<u8>) -> Result<(), StateError> {
+    /// Appends the tables to `out`. May take long. Whole ones have the form of [`Tables::snapshot`]. Otherwise one byte counts the small
+    /// tables, and a list has those and then the changes.
+    pub(crate) fn encode_to(self, out: &mut Vec<u8>) -> Result<Extent, StateError> {
         self.copies.move_on(|| self.large.lock().is_some())?;
         let large = self.large.lock().take();
-        let mut tables =
+        let (extent, large) =
             large.expect("the copies do everything in its order, and were asked for their bytes");
-        tables.extend(self.small);
-        tables.sort_by_key(|table| table.table);
-        put_changes(out, &tables);
-        Ok(())
+        let mut parts = self.small;
+        let small = u8::try_from(parts.len()).expect("one byte numbers the tables");
+        parts.extend(large);
+        match extent {
+            Extent::Whole => parts.sort_by_key(|table| table.table),
+            Extent::Changes => out.push(small),
+        }
+        put_changes(out, &parts);
+        Ok(extent)
     }
 }
 
@@ -246,6 +321,53 @@ mod tests {
         let tables = tables();
         (20..30).for_each(|number| drop(tables.apply(&change(number)).unwrap()));
         tables.snapshot()
+    }
+
+    fn saved(copies: &CopiedTables, room: usize) -> (Extent, Vec<u8>) {
+        let mut bytes = Vec::new();
+        (copies.freeze_to_save(room).encode_to(&mut bytes).unwrap(), bytes)
+    }
+
+    #[test]
+    fn a_whole_save_and_the_changes_behind_it_give_the_tables_of_the_last_one() {
+        let with_small = || {
+            let mut all = tables().all().to_vec();
+            all.push(Arc::new(TestTable::small(TableId::Transactions)));
+            Arc::new(Tables::new(all))
+        };
+        let tables = with_small();
+        let copies = CopiedTables::new(Arc::clone(&tables));
+        (0..1_000).for_each(|number| drop(copies.apply(change(number)).unwrap()));
+        let (extent, whole) = saved(&copies, usize::MAX);
+        assert_eq!(extent, Extent::Whole, "there was no save before");
+        let mut later = Vec::new();
+        for number in 0..3 {
+            copies.apply(vec![delete(TableId::Topics, "T1"), put(TableId::Topics, "U", number)]).unwrap();
+            // A small table may follow the messages, without any change in the log.
+            tables.apply(&[put(TableId::Transactions, "T1", number)]).unwrap();
+            assert_eq!(encoded(copies.freeze()), tables.snapshot(), "a snapshot takes no change from a save");
+            let (extent, bytes) = saved(&copies, whole.len());
+            assert!(extent == Extent::Changes && bytes.len() < 100, "{extent:?}, {}", bytes.len());
+            later.push(bytes);
+            let loaded = with_small();
+            let of_loaded = CopiedTables::new(Arc::clone(&loaded));
+            of_loaded.restore(&whole).unwrap();
+            of_loaded.continue_with(&later.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap();
+            assert_eq!(loaded.snapshot(), tables.snapshot());
+            assert_eq!(encoded(of_loaded.freeze()), tables.snapshot());
+        }
+    }
+
+    #[test]
+    fn a_save_is_whole_when_the_changes_do_not_fit_and_after_a_snapshot() {
+        let copies = CopiedTables::new(tables());
+        saved(&copies, 0);
+        assert_eq!(saved(&copies, 0).0, Extent::Whole);
+        copies.apply(change(1)).unwrap();
+        assert_eq!(saved(&copies, 20).0, Extent::Whole);
+        assert_eq!(saved(&copies, 20).0, Extent::Changes);
+        copies.restore(&snapshot_of_another_broker()).unwrap();
+        assert_eq!(saved(&copies, usize::MAX).0, Extent::Whole);
     }
 
     /// The thread that applies changes also sends heartbeats.

@@ -1,7 +1,7 @@
-//! The changes of a large table since its file was written, in a second file: `topics.json.changes`.
+//! The changes of large tables since their file was written, in a second file: `topics.json.changes`, `raftState.changes`.
 //!
-//! A new topic is on the disk before any client sees it, and writing 10,000 topics for each new one would take most of an hour. So the
-//! change is appended here, and the table's file follows within seconds and at a stop (docs/adr/0034).
+//! A new topic is on the disk before any client sees it, and writing 10,000 topics for each new one would take most of an hour. A million
+//! offsets are saved every few seconds, although few of them have changed. So changes are appended here (docs/adr/0034).
 //!
 //! ```text
 //! magic, u32 checksum of the table's file, then for each change: u32 length, u32 checksum of length and change, the change
@@ -17,8 +17,6 @@ use disk::{Disk, DiskError, DiskFile, OpenHow, read_whole};
 
 /// "TRICHNG" and the version of the format.
 const MAGIC: [u8; 8] = *b"TRICHNG1";
-/// A smaller table is written whole: that takes no longer than the sync.
-const LARGE_BYTES: usize = 64 << 10;
 
 /// The journal of one table.
 #[derive(Debug)]
@@ -27,15 +25,17 @@ pub(crate) struct Journal {
     /// The table's file.
     table: PathBuf,
     path: PathBuf,
+    /// A smaller table is written whole.
+    large_bytes: u64,
     state: State,
 }
 
 #[derive(Debug)]
 enum State {
-    /// There is no journal. One can begin if the table's file is large: this is its checksum.
-    Absent(Option<u32>),
-    /// The journal has so many bytes.
-    Open(Arc<dyn DiskFile>, u64),
+    /// There is no journal. One can begin if the table's file is large, and has this text.
+    Absent(Option<Base>),
+    /// The journal has `end` bytes.
+    Open { file: Arc<dyn DiskFile>, base: Base, end: u64 },
     /// There may be a journal, which takes no more changes.
     Closed,
 }
@@ -44,44 +44,61 @@ enum State {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Base {
     checksum: u32,
-    bytes: usize,
+    bytes: u64,
 }
 
 impl Base {
     pub(crate) fn of(text: &[u8]) -> Self {
-        Self { checksum: crc32fast::hash(text), bytes: text.len() }
-    }
-
-    fn large(self) -> Option<u32> {
-        (self.bytes >= LARGE_BYTES).then_some(self.checksum)
+        Self { checksum: crc32fast::hash(text), bytes: text.len() as u64 }
     }
 }
 
 impl Journal {
-    /// Opens the journal of the table in this file, which was found with the text `base`. Returns the changes that follow that text.
-    pub(crate) fn open(
-        disk: Arc<dyn Disk>,
-        table: &Path,
-        base: Option<Base>,
-    ) -> Result<(Self, Vec<Vec<u8>>), DiskError> {
+    /// The journal of the table in this file. It takes changes once the table was read or written, if that has `large_bytes` or more.
+    pub(crate) fn new(disk: Arc<dyn Disk>, table: &Path, large_bytes: u64) -> Self {
         let path = table.with_added_extension("changes");
-        let Some(content) = read_whole(&*disk, &path)? else {
-            let state = State::Absent(base.and_then(Base::large));
-            return Ok((Self { disk, table: table.to_owned(), path, state }, Vec::new()));
+        Self { disk, table: table.to_owned(), path, large_bytes, state: State::Closed }
+    }
+
+    /// Returns the changes that follow `base`, the text that was found in the table's file.
+    pub(crate) fn read(&mut self, base: Option<Base>) -> Result<Vec<Vec<u8>>, DiskError> {
+        let Self { disk, path, .. } = &*self;
+        let Some(content) = read_whole(&**disk, path)? else {
+            self.begin_behind(base);
+            return Ok(Vec::new());
         };
         // The last process may have been killed before its sync, and clients see these changes from now on.
-        let synced = disk.open(&path, OpenHow::Write).and_then(|file| file.sync_data());
-        synced.map_err(|error| DiskError::io("sync", &path, error))?;
-        let changes = base.and_then(|base| content.strip_prefix(&head(base.checksum)[..])).map(changes);
-        if changes.is_none() {
-            tracing::info!(path = %path.display(), "this file is ignored: its table was written again since");
+        let synced = disk.open(path, OpenHow::Write).and_then(|file| file.sync_data());
+        synced.map_err(|error| DiskError::io("sync", path, error))?;
+        let Some(mut rest) = base.and_then(|base| content.strip_prefix(&head(base.checksum)[..])) else {
+            tracing::info!(path = %path.display(), "this file is ignored: it continues another text of its table");
+            return Ok(Vec::new());
+        };
+        let changes = std::iter::from_fn(|| take_change(&mut rest)).collect();
+        if !rest.is_empty() {
+            tracing::warn!(path = %path.display(), bytes = rest.len(), "the end of this file is torn or damaged, and is ignored");
         }
-        Ok((Self { disk, table: table.to_owned(), path, state: State::Closed }, changes.unwrap_or_default()))
+        Ok(changes)
     }
 
     /// Whether `append` may be called.
     pub(crate) fn takes_changes(&self) -> bool {
-        matches!(self.state, State::Absent(Some(_)) | State::Open(..))
+        matches!(self.state, State::Absent(Some(_)) | State::Open { .. })
+    }
+
+    /// How many bytes it takes until it is as large as the table's file. Writing that file again then costs no more than the changes did.
+    pub(crate) fn room(&self) -> usize {
+        let bytes = match self.state {
+            State::Absent(Some(base)) => base.bytes,
+            State::Open { base, end, .. } => base.bytes.saturating_sub(end),
+            State::Absent(None) | State::Closed => 0,
+        };
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Takes no more changes until the table's file is replaced. For a caller that has left changes out.
+    pub(crate) fn close(&mut self) {
+        self.state = if self.exists() { State::Closed } else { State::Absent(None) };
     }
 
     /// Whether the table's file may lack changes that the journal has.
@@ -92,13 +109,13 @@ impl Journal {
     /// Appends changes, durably.
     pub(crate) fn append(&mut self, changes: &[&[u8]]) -> Result<(), DiskError> {
         let failed = |error| DiskError::io("write", &self.path, error);
-        let (file, end, mut bytes) = match std::mem::replace(&mut self.state, State::Closed) {
-            State::Open(file, end) => (file, end, Vec::new()),
-            State::Absent(Some(checksum)) => {
+        let (file, base, end, mut bytes) = match std::mem::replace(&mut self.state, State::Closed) {
+            State::Open { file, base, end } => (file, base, end, Vec::new()),
+            State::Absent(Some(base)) => {
                 // The table may hold passwords.
                 let file = self.disk.open(&self.path, OpenHow::CreatePrivate).map_err(failed)?;
                 self.disk.copy_access(&self.table, &self.path).map_err(failed)?;
-                (file, 0, head(checksum))
+                (file, base, 0, head(base.checksum))
             }
             State::Absent(None) | State::Closed => unreachable!("this journal takes no changes"),
         };
@@ -110,23 +127,26 @@ impl Journal {
         if end == 0 {
             self.sync_name().map_err(failed)?;
         }
-        self.state = State::Open(file, end + bytes.len() as u64);
+        self.state = State::Open { file, base, end: end + bytes.len() as u64 };
         Ok(())
     }
 
     /// Replaces the table's file by a text that has all changes, and removes the journal.
     pub(crate) fn replace_table(&mut self, text: &[u8]) -> Result<(), DiskError> {
-        let existed = self.exists();
         // After a failure the file may have either text.
-        self.state = if existed { State::Closed } else { State::Absent(None) };
+        self.close();
         disk::replace_file(&*self.disk, &self.table, text)?;
-        if existed && self.disk.exists(&self.path) {
+        if self.exists() && self.disk.exists(&self.path) {
             // The new text may equal the one that the journal continues, so a power cut must not bring the journal back.
             let removed = self.disk.remove(&self.path).and_then(|()| self.sync_name());
             removed.map_err(|error| DiskError::io("remove", &self.path, error))?;
         }
-        self.state = State::Absent(Base::of(text).large());
+        self.begin_behind(Some(Base::of(text)));
         Ok(())
+    }
+
+    fn begin_behind(&mut self, base: Option<Base>) {
+        self.state = State::Absent(base.filter(|base| base.bytes >= self.large_bytes));
     }
 
     fn sync_name(&self) -> std::io::Result<()> {
@@ -146,14 +166,13 @@ fn checksum(length: [u8; 4], change: &[u8]) -> [u8; 4] {
     hasher.finalize().to_be_bytes()
 }
 
-/// The changes up to the first one that is torn.
-fn changes(mut rest: &[u8]) -> Vec<Vec<u8>> {
-    let next = || {
-        let (length, behind) = rest.split_first_chunk()?;
-        let (claimed, behind) = behind.split_first_chunk()?;
-        let (change, behind) = behind.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-        rest = behind;
-        (checksum(*length, change) == *claimed).then(|| change.to_vec())
-    };
-    std::iter::from_fn(next).collect()
+/// Takes the next change, unless it is torn.
+fn take_change(rest: &mut &[u8]) -> Option<Vec<u8>> {
+    let (length, behind) = rest.split_first_chunk()?;
+    let (claimed, behind) = behind.split_first_chunk()?;
+    let (change, behind) = behind.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+    (checksum(*length, change) == *claimed).then(|| {
+        *rest = behind;
+        change.to_vec()
+    })
 }

@@ -19,7 +19,7 @@ mod version;
 
 pub use change::{Change, StateError};
 pub(crate) use change::{decode_changes, encode_changes};
-pub(crate) use copies::{CopiedTables, FrozenTables};
+pub(crate) use copies::{CopiedTables, Extent, FrozenTables};
 pub use cut::cut;
 pub(crate) use cut::entries;
 pub use encoding::{as_text, decode, encode, read_file};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use config::Config;
 use protocol::RequestCode;
 
-use super::change::StateError;
+use super::change::{Change, StateError};
 use super::table_id::TableId;
 
 /// One table of the broker's state.
@@ -78,6 +78,12 @@ pub trait TableFile {
 
     /// The current text.
     fn text(&self) -> Vec<u8>;
+
+    /// Changes that lead from the table as it was at the last call to the present one. `None` if the table has none to give, or if
+    /// they would take more than `bytes_max`: then its text is written. Only called for tables that are written from time to time.
+    fn take_unsaved(&self, _bytes_max: usize) -> Option<Vec<Change>> {
+        None
+    }
 
     /// A number that grows with each change, so that an unchanged table need not be written again.
     fn changes(&self) -> u64;

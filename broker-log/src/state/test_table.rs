@@ -28,6 +28,13 @@ pub(crate) fn delete(table: TableId, name: &str) -> Change {
     Change::new(table, &EntryChange::Delete(name.to_owned()))
 }
 
+/// The default configuration of a broker with this store.
+pub(crate) fn config_at(root: &str) -> config::Config {
+    let mut keys = daemon::Properties::new();
+    keys.insert("storePathRootDir", root);
+    config::Config::parse(&keys).expect("a configuration").0
+}
+
 /// The table.
 #[derive(Debug)]
 pub(crate) struct TestTable {
@@ -36,12 +43,21 @@ pub(crate) struct TestTable {
     keep: Keep,
     entries: Mutex<Entries>,
     changes: AtomicU64,
+    /// The entries at the last `take_unsaved`.
+    taken: Mutex<Entries>,
+    is_small: bool,
 }
 
 impl TestTable {
     /// A table whose changes are in this file before a client sees them.
     pub(crate) fn kept_before_seen(id: TableId, file: &'static str) -> Self {
-        Self { id, file, keep: Keep::BeforeSeen, entries: Mutex::default(), changes: AtomicU64::new(0) }
+        let (entries, changes, taken) = Default::default();
+        Self { id, file, keep: Keep::BeforeSeen, entries, changes, taken, is_small: false }
+    }
+
+    /// A table without a copy.
+    pub(crate) fn small(id: TableId) -> Self {
+        Self { is_small: true, ..Self::kept_before_seen(id, "") }
     }
 
     /// A table that refers to messages, and is written to this file from time to time.
@@ -107,7 +123,7 @@ impl Table for TestTable {
 
     fn new_copy(&self) -> Option<Arc<dyn Table>> {
         let Self { id, file, keep, .. } = *self;
-        Some(Arc::new(Self { keep, ..Self::kept_before_seen(id, file) }))
+        (!self.is_small).then(|| Arc::new(Self { keep, ..Self::kept_before_seen(id, file) }) as _)
     }
 
     fn file(&self) -> Option<&dyn TableFile> {
@@ -138,6 +154,15 @@ impl TableFile for TestTable {
 
     fn text(&self) -> Vec<u8> {
         self.snapshot()
+    }
+
+    fn take_unsaved(&self, bytes_max: usize) -> Option<Vec<Change>> {
+        let now = self.entries.lock().clone();
+        let before = std::mem::replace(&mut *self.taken.lock(), now.clone());
+        let changed = now.iter().filter(|(name, number)| before.get(*name) != Some(number));
+        let changes: Vec<Change> = changed.map(|(name, number)| put(self.id, name, *number)).collect();
+        let fits = changes.iter().map(Change::encoded_bytes).sum::<usize>() <= bytes_max;
+        (fits && before.keys().all(|name| now.contains_key(name))).then_some(changes)
     }
 
     fn changes(&self) -> u64 {

@@ -12,7 +12,7 @@ mod resets;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize, Serializer};
@@ -30,7 +30,7 @@ const TAKEN_MAX: usize = 32_768;
 pub type QueueOffsets = BTreeMap<u32, i64>;
 
 /// One consumer offset.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct OffsetCommit {
     pub(crate) group: String,
     pub(crate) topic: String,
@@ -67,9 +67,13 @@ impl OffsetChange {
 
 /// Changes that commit these offsets.
 fn commit_all(commits: Vec<OffsetCommit>) -> Vec<Change> {
-    // The JSON around the names, and the numbers, take less than this.
-    let bytes_of = |commit: &OffsetCommit| commit.group.len() + commit.topic.len() + 80;
+    let bytes_of = |commit: &OffsetCommit| commit_bytes(&commit.group, &commit.topic);
     cut(commits, bytes_of, |commits| OffsetChange::Commit { commits }.into())
+}
+
+/// The most that a change takes for one offset: the names, and the JSON and the numbers around them.
+fn commit_bytes(group: &str, topic: &str) -> usize {
+    group.len() + topic.len() + 80
 }
 
 impl From<OffsetChange> for Change {
@@ -93,6 +97,8 @@ pub struct OffsetTable {
     places: AtomicUsize,
     limit: usize,
     changes: AtomicU64,
+    /// How many of the next saves write the whole file, because committed offsets were removed.
+    whole_saves: AtomicU8,
     resets: Resets,
     /// The queues with noted offsets, in the order of their notes.
     noted: Mutex<VecDeque<QueueName>>,
@@ -107,6 +113,7 @@ impl OffsetTable {
             places: AtomicUsize::new(0),
             limit,
             changes: AtomicU64::new(0),
+            whole_saves: AtomicU8::new(0),
             resets: Resets::default(),
             noted: Mutex::default(),
         }
@@ -274,7 +281,7 @@ impl OffsetTable {
         if self.with_place(group, topic, queue, set).is_none() && has_room() {
             self.add_place(group, topic, queue, set);
         }
-        self.changes.fetch_add(1, Ordering::Relaxed);
+        self.changes.fetch_add(1, Ordering::Release);
     }
 
     fn with_place<T>(
@@ -327,7 +334,9 @@ impl OffsetTable {
         self.resets.remove(is_gone);
         // The file contains only committed offsets. It is not written again for a deletion that removed none.
         if removed > 0 {
-            self.changes.fetch_add(1, Ordering::Relaxed);
+            // The second one takes them out of the `.bak`, which stands in for a damaged file.
+            self.whole_saves.store(2, Ordering::Relaxed);
+            self.changes.fetch_add(1, Ordering::Release);
         }
     }
 }

@@ -145,15 +145,18 @@ async fn raft_stores_of_an_earlier_release_open_whole() {
 async fn killed_stores_with_held_units_and_a_journal_open_whole() {
     let peers = format!("n0-127.0.0.1:{}", free_port());
     let notes = ["soon", "committed", "last", "last of all"];
-    for (store, keys, is_of_group) in [
-        (include_bytes!("../stores/classic-format2").as_slice(), CLASSIC.to_vec(), false),
-        (include_bytes!("../stores/raft-format2"), alone(&peers), true),
+    for (store, keys, is_of_group, format) in [
+        (include_bytes!("../stores/classic-format2").as_slice(), CLASSIC.to_vec(), false, 2),
+        (include_bytes!("../stores/raft-format2"), alone(&peers), true, 2),
+        (include_bytes!("../stores/raft-format3"), alone(&peers), true, 3),
     ] {
         let directory = directory_with(store);
         let file = |name: &str| std::fs::read(directory.path().join("store").join(name));
         assert!(file("queueends").is_ok_and(|ends| ends.starts_with(b"TRIQEND3")));
         assert_eq!(file("config/topics.json.changes").is_ok(), !is_of_group);
+        assert_eq!(file("raftState.changes").is_ok(), format == 3);
         let served = start_in(&directory, &keys).await;
+        assert_eq!(served.broker.parts().topics.get("Newer").is_some(), format == 3);
         is_whole(&served, &notes[..3 + usize::from(is_of_group)], is_of_group).await;
         for number in 0..20 {
             assert_eq!(
@@ -164,6 +167,7 @@ async fn killed_stores_with_held_units_and_a_journal_open_whole() {
         until("the last topic is there", || served.broker.parts().topics.get("Newest").is_some()).await;
         has_an_open_transaction(&served).await;
         served.stop().await;
+        assert!(file("raftState.changes").is_err(), "an orderly stop leaves no journal");
     }
 }
 

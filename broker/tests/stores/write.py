@@ -109,7 +109,9 @@ def crowd(client):
         client.topic(f"Crowd{number}", 1)
     for number in range(20):
         client.send(f"Crowd{number}", 0, f"crowd {number}")
-    time.sleep(11)
+    time.sleep(8)
+    client.topic("Newer", 2)
+    time.sleep(3)
     client.topic("Newest", 2)
 
 

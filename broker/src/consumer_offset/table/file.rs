@@ -1,13 +1,13 @@
 //! `consumerOffset.json`, as RocketMQ writes it.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use protocol::RequestCode;
 use protocol::body::ConsumerOffsetSerializeWrapper;
 use protocol::json::Json;
 
-use super::{OffsetTable, TABLE};
-use crate::state::{Keep, StateError, TableFile, pretty, read_file};
+use super::{OffsetCommit, OffsetTable, TABLE, commit_all, commit_bytes};
+use crate::state::{Change, Keep, StateError, TableFile, pretty, read_file};
 
 /// Separates topic and group in a key. Source: RocketMQ `ConsumerOffsetManager.TOPIC_GROUP_SEPARATOR`.
 const SEPARATOR: char = '@';
@@ -43,8 +43,30 @@ impl TableFile for OffsetTable {
         pretty(&self.body().to_json())
     }
 
+    fn take_unsaved(&self, bytes_max: usize) -> Option<Vec<Change>> {
+        let has_removed = self.whole_saves.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+        let (mut commits, mut bytes) = (Vec::new(), 0);
+        for group in self.group_names() {
+            let groups = self.groups.read();
+            for (topic, queues) in groups.get(&group).into_iter().flatten() {
+                for (&queue, place) in queues {
+                    let Some(offset) = place.take_unsaved() else { continue };
+                    bytes += commit_bytes(&group, topic);
+                    if bytes <= bytes_max {
+                        let (group, topic) = (group.to_string(), topic.to_string());
+                        commits.push(OffsetCommit { group, topic, queue, offset });
+                    }
+                }
+            }
+        }
+        (bytes <= bytes_max && !has_removed).then(|| {
+            commits.sort_unstable();
+            commit_all(commits)
+        })
+    }
+
     fn changes(&self) -> u64 {
-        self.changes.load(Relaxed)
+        self.changes.load(Acquire)
     }
 
     /// Adds to the known offsets: a master's table may lack some that were committed here before.

@@ -15,6 +15,8 @@ pub(super) struct Place {
     reported: AtomicI64,
     /// Whether `reported` is noted, and not on its way to the log yet.
     is_noted: AtomicBool,
+    /// Whether `committed` has changed since it was taken for the disk.
+    is_unsaved: AtomicBool,
 }
 
 impl Place {
@@ -23,6 +25,7 @@ impl Place {
             committed: AtomicI64::new(NONE),
             reported: AtomicI64::new(NONE),
             is_noted: AtomicBool::new(false),
+            is_unsaved: AtomicBool::new(false),
         }
     }
 
@@ -71,6 +74,14 @@ impl Place {
 
     pub(super) fn commit(&self, offset: i64) {
         self.committed.store(offset, Ordering::Relaxed);
+        self.is_unsaved.store(true, Ordering::Release);
+    }
+
+    /// Takes the committed offset for the disk, if it has changed since the last call.
+    pub(super) fn take_unsaved(&self) -> Option<i64> {
+        let is_unsaved =
+            self.is_unsaved.load(Ordering::Relaxed) && self.is_unsaved.swap(false, Ordering::AcqRel);
+        is_unsaved.then(|| self.committed())
     }
 
     /// The larger one of the committed and the reported offset, or [`NONE`].
