@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
 
 use disk::{Bug, planted};
 use openraft::error::ClientWriteError;
@@ -271,6 +272,7 @@ impl Batcher {
             load: flight.load.clone(),
             proposals,
             batcher: self.clone(),
+            submitted: self.replica.runtime.now(),
             is_given: false,
         };
         let respond = Respond::with(move |result| answer.give(result));
@@ -301,6 +303,7 @@ struct Answer {
     load: Arc<Load>,
     proposals: usize,
     batcher: Arc<Batcher>,
+    submitted: Instant,
     is_given: bool,
 }
 
@@ -308,7 +311,11 @@ impl Answer {
     fn give(&mut self, result: ClientWriteResult<Types>) {
         self.is_given = true;
         match result {
-            Ok(response) => *response.data.lock() = self.batch.completions(),
+            Ok(response) => {
+                *response.data.lock() = self.batch.completions();
+                let replica = &self.batcher.replica;
+                replica.commits.lock().add(replica.runtime.now() - self.submitted);
+            }
             Err(ClientWriteError::ForwardToLeader(forward)) => {
                 self.batch.refuse(&ProposeError::NotLeader { leader: forward.leader_id });
             }

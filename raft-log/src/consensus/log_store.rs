@@ -234,7 +234,8 @@ impl RaftLogReader<Types> for LogReader {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         let (behind, log_end) = self.replica.log.distance_to_end(start);
-        let bytes_max = match self.throttle.next(log_end, behind, self.replica.runtime.now()) {
+        let commits = *self.replica.commits.lock();
+        let bytes_max = match self.throttle.next(log_end, behind, commits, self.replica.runtime.now()) {
             Turn::Now { bytes_max } => bytes_max,
             Turn::InBulk { from, bytes_max } => {
                 tokio::task::yield_now().await;

@@ -3,6 +3,7 @@
 pub(crate) mod append_stream;
 pub(crate) mod async_runtime;
 pub(crate) mod batcher;
+mod catch_up_rate;
 pub(crate) mod catch_up_throttle;
 pub(crate) mod convert;
 pub(crate) mod flush_callbacks;

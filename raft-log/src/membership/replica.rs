@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use runtime::Runtime;
@@ -51,6 +52,7 @@ pub(crate) struct Replica {
     pub(crate) eligibility: VoteEligibility,
     pub(crate) acked: AckedIndex,
     pub(crate) stalls: StallGuard,
+    pub(crate) commits: Mutex<CommitTimes>,
     /// Notified when a connection ends through which a leader sent entries or heartbeats.
     pub(crate) leader_hung_up: Notify,
     /// Whether this node's disk has room according to the owner.
@@ -91,6 +93,25 @@ impl Progress {
     }
 }
 
+/// The entries that this node has committed as a leader, and how long that took them together.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct CommitTimes {
+    count: u64,
+    total: Duration,
+}
+
+impl CommitTimes {
+    pub(crate) fn add(&mut self, took: Duration) {
+        self.count += 1;
+        self.total += took;
+    }
+
+    /// The mean time of the commits since an earlier state; `None` if there was none.
+    pub(crate) fn mean_since(self, before: Self) -> Option<Duration> {
+        (self.total - before.total).checked_div(u32::try_from(self.count - before.count).ok()?)
+    }
+}
+
 impl Replica {
     pub(crate) fn new(
         runtime: Runtime,
@@ -120,6 +141,7 @@ impl Replica {
             eligibility,
             acked: AckedIndex::default(),
             stalls,
+            commits: Mutex::default(),
             leader_hung_up: Notify::new(),
             owner_has_room: AtomicBool::new(true),
             is_machine_well: AtomicBool::new(true),
