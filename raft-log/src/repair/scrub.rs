@@ -51,9 +51,10 @@ async fn read_over_and_over(replica: &Arc<Replica>, repair: &OnlineRepair, inter
 /// Reads everything that is applied and durable once.
 async fn read_all(replica: &Arc<Replica>, repair: &OnlineRepair) -> Result<(), LogError> {
     let mut cursor = replica.log.beginning();
+    // Retention may remove the next part meanwhile, and a snapshot may replace it.
+    let is_gone = |cursor: Start| cursor.position < replica.log.beginning().position;
     loop {
-        if cursor.position < replica.log.segments().start() {
-            // Retention has removed the next part meanwhile.
+        if is_gone(cursor) {
             cursor = replica.log.beginning();
         }
         match read_step(replica, cursor).await? {
@@ -64,7 +65,7 @@ async fn read_all(replica: &Arc<Replica>, repair: &OnlineRepair) -> Result<(), L
             }
             Verified::Damaged(good, position) => {
                 cursor = good;
-                if cursor.position >= replica.log.segments().start()
+                if !is_gone(cursor)
                     && let Err(error) = repair.repair(replica, position).await
                 {
                     tracing::error!(position, %error, "the log is damaged here, and no member could repair it yet");

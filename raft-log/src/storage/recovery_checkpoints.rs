@@ -223,10 +223,17 @@ impl Log {
         self.read_whole_after_damage(check())
     }
 
-    /// Reads the entry `applied`, and the last one at or before it that changed the members: a start continues from them.
+    /// Reads what a start continues from: the entry `applied`, the last one at or before it that changed the members, and the committed ones
+    /// behind it.
     pub(crate) fn check_applied(&self, applied: u64) -> Result<(), LogError> {
-        let read = self.header(applied).and_then(|_| self.members_at(applied));
-        self.read_whole_after_damage(read.map(drop))
+        let end_of = |index| {
+            let header = self.read_whole_after_damage(self.header(index))?;
+            Ok::<_, LogError>(header.map(|header| header.position + u64::from(header.total)))
+        };
+        let from = end_of(applied)?;
+        self.read_whole_after_damage(self.members_at(applied))?;
+        let to = self.committed().map_or(Ok(None), |committed| end_of(committed.index))?;
+        from.zip(to).filter(|(from, to)| from < to).map_or(Ok(()), |(from, to)| self.check_again(from, to))
     }
 
     /// Returns `outcome`. If it is that an entry is damaged, all checkpoints are removed: one of them describes the entry, and the next
