@@ -15,6 +15,8 @@ enum To {
     Broker,
     /// The broker that `-b` names, the masters of the cluster that `-c` names, or every master.
     Masters,
+    /// The same, and their slaves or followers.
+    Replicas,
     /// The masters of the brokers that have the topic `-t`.
     BrokersOfTopic,
     /// All name servers.
@@ -28,12 +30,20 @@ fn send(call: Call<'_>, to: To, request: RemotingCommand, done: impl Into<String
         let addresses = match to {
             To::Broker => vec![given.need("b").to_owned()],
             To::Masters => call.masters_or_all().await?,
+            To::Replicas if given.has("b") || given.has("c") => call.brokers().await?,
+            To::Replicas => {
+                let brokers = session.cluster_info().await?.broker_addr_table;
+                brokers.into_values().flat_map(|broker| broker.broker_addrs.into_values()).collect()
+            }
             To::BrokersOfTopic => session.brokers_of(given.need("t")).await?.into_values().collect(),
             To::NameServers => session.name_servers()?.to_vec(),
         };
+        // A server that fails keeps no other one from getting the request.
+        let mut outcome = Ok(());
         for address in &addresses {
-            session.ask(address, request.clone()).await?;
+            outcome = outcome.and(session.ask(address, request.clone()).await.map(drop));
         }
+        outcome?;
         writeln!(call.out, "{done}")?;
         Ok(())
     })
@@ -78,7 +88,7 @@ pub(crate) const TRANSFER_LEADER: Command = Command {
     about: "Make another replica of a Raft group its leader.",
     options: &[
         Opt::value("b", "brokerAddr", "address of any replica").required(),
-        Opt::value("i", "node", "name of the new leader; whoever is nearest unless told"),
+        Opt::value("i", "node", "name of the new leader; by default the replica with the longest log"),
     ],
     run: |call| {
         let (group, node) = (call.given.need("b"), call.given.value("i"));
@@ -123,8 +133,13 @@ pub(crate) const CLEAN_UNUSED_TOPIC: Command = Command {
 pub(crate) const DELETE_EXPIRED_COMMIT_LOG: Command = Command {
     name: "deleteExpiredCommitLog",
     about: "Delete commit log files past their time now.",
-    options: MASTERS,
-    run: |call| clean(call, RequestCode::DeleteExpiredCommitLog),
+    options: &[
+        Opt::value("b", "brokerAddr", "at this broker"),
+        Opt::value("c", "cluster", "at every broker of this cluster; of all clusters by default"),
+    ],
+    run: |call| {
+        send(call, To::Replicas, RemotingCommand::request(RequestCode::DeleteExpiredCommitLog), "success")
+    },
 };
 
 fn clean(call: Call<'_>, code: RequestCode) -> Running<'_> {

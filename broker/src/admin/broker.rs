@@ -23,7 +23,7 @@ pub(super) fn clean_expired_queues(_parts: &Arc<BrokerParts>, _request: &Request
     Ok(success())
 }
 
-/// DELETE_EXPIRED_COMMITLOG: deletes expired files now, whatever the hour.
+/// DELETE_EXPIRED_COMMITLOG: deletes the expired files of this broker now, whatever the hour.
 pub(super) async fn delete_expired(parts: Arc<BrokerParts>, _request: Request) -> Answer {
     let deleted = parts.log.delete_expired().await?;
     tracing::info!(deleted, "deleted expired files on request");
