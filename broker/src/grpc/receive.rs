@@ -132,6 +132,8 @@ fn check(
         init_mode: 1,
         exp_type: Some(filter.kind.into()),
         exp: Some(filter.expression.as_str().into()),
+        // The leader decides, because this replica may not have the group yet. A leader of an earlier version reads only `order`.
+        order_of_group: Some(true),
         order: known.is_some_and(|group| group.config.consume_message_orderly),
         attempt_id: request.attempt_id.map(Into::into),
         // Another replica goes on with the renewals, should this one die.

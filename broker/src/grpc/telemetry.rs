@@ -14,6 +14,9 @@ use futures_util::stream;
 use grpc::messages::telemetry_command::Command;
 use grpc::messages::{ReconnectEndpointsCommand, Settings, Status, TelemetryCommand, settings};
 use grpc::{Commands, Pieces};
+use protocol::body::{Body, SubscriptionGroupConfig};
+use protocol::header::GetSubscriptionGroupConfigRequestHeader;
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use tokio::time::Sleep;
 
 use super::client::GrpcClient;
@@ -81,7 +84,7 @@ impl Telemetry {
                 said = self.said.next() => {
                     let said = said?.ok()?;
                     match said.command {
-                        Some(Command::Settings(settings)) => return Some(self.settle(settings)),
+                        Some(Command::Settings(settings)) => return Some(Box::pin(self.settle(settings)).await),
                         Some(Command::ThreadStackTrace(trace)) => {
                             self.client.asked.stack_trace(&trace.nonce, trace.thread_stack_trace);
                         }
@@ -106,25 +109,47 @@ impl Telemetry {
         }
     }
 
-    fn settle(&mut self, settings: Settings) -> Result<TelemetryCommand, String> {
+    async fn settle(&mut self, settings: Settings) -> Result<TelemetryCommand, String> {
         let group = match &settings.pub_sub {
             Some(settings::PubSub::Subscription(subscription)) => subscription.group.clone(),
             Some(settings::PubSub::Publishing(_)) => None,
             None => return Err("the settings have neither publishing nor subscription".to_owned()),
         };
-        let parts = &self.shared.parts;
-        let group = group.and_then(|group| parts.groups.get(&group.name));
-        let config = parts.config.get();
+        let group = match group {
+            Some(group) => find_group(&self.client, &group.name).await?,
+            None => None,
+        };
+        let config = self.shared.parts.config.get();
         {
             let mut roles = self.client.roles.lock();
             (roles.kind, roles.pub_sub) = (Some(settings.client_type()), settings.pub_sub.clone());
             roles.request_timeout = settings.request_timeout.map(duration_of);
         }
-        let completed = complete(settings, &config, group.as_ref().map(|group| &group.config));
+        let completed = complete(settings, &config, group.as_ref());
         self.client.register_soon();
         let due = Box::pin(tokio::time::sleep(AGAIN_AFTER));
         self.again = Some(Box::new(Again { due, settings: completed.clone() }));
         Ok(answer(completed))
+    }
+}
+
+/// The configuration of a group, if the client can get one. A replica that does not have the group yet asks the leader: with the defaults a
+/// client would consume an ordered group's messages side by side for as long as it runs.
+async fn find_group(client: &Arc<GrpcClient>, name: &str) -> Result<Option<SubscriptionGroupConfig>, String> {
+    let parts = &client.shared.parts;
+    let known = parts.groups.get(name);
+    if known.is_some() || parts.log.replica().is_none() || parts.log.is_leader() {
+        return Ok(known.map(|group| group.config.clone()));
+    }
+    let header = GetSubscriptionGroupConfigRequestHeader { group: name.into() };
+    let answer =
+        client.ask(RemotingCommand::request_with(RequestCode::GetSubscriptionGroupConfig, &header)).await;
+    let unserved = [ResponseCode::SystemBusy, ResponseCode::ServiceNotAvailable, ResponseCode::SystemError];
+    match answer {
+        Ok(answer) if unserved.iter().all(|code| *code != answer.code) => {
+            Ok(SubscriptionGroupConfig::decode(&answer.body).ok())
+        }
+        _ => Err(format!("this replica does not know the group {name} yet, and no leader answers")),
     }
 }
 

@@ -107,6 +107,11 @@ impl Popper {
         let left_ms = header.poll_time.min(late_ms.saturating_neg());
         let hold = Duration::from_millis(unsigned(left_ms)).min(HOLD_MAX);
         let began = self.parts.runtime.now();
+        let is_ordered = if header.order_of_group == Some(true) {
+            group.config.consume_message_orderly
+        } else {
+            header.order
+        };
         let attempt = || Box::new(Attempt { id: header.attempt_id.as_deref().map(Into::into) });
         self.start(Pop {
             reply,
@@ -118,7 +123,7 @@ impl Popper {
             held_by: Holder::of_pop(header),
             from_start: header.init_mode == 0,
             wanted,
-            attempt: header.order.then(attempt),
+            attempt: is_ordered.then(attempt),
             deadline: began + hold,
             began,
         });

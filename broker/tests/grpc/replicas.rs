@@ -7,6 +7,7 @@ use protocol::{RemotingCommand, RequestCode};
 
 use crate::sending::{end, half};
 use crate::support::{GROUP, World, bodies, code, message, pass};
+use crate::telemetry::{converse, next};
 
 #[tokio::test(start_paused = true)]
 async fn every_replica_serves_every_call_also_after_the_leaders_death() {
@@ -37,6 +38,29 @@ async fn every_replica_serves_every_call_also_after_the_leaders_death() {
     assert_eq!(bodies(&sender.receive("Deals", 60_000).await), ["deal"]);
     sender.send(message("T", "new", |_| {})).await;
     assert_eq!(bodies(&receiver.receive("T", 60_000).await), ["new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_does_not_have_an_ordered_group_yet_keeps_its_order() {
+    let world = World::new();
+    let (leader, replicas) = world.group(&[]).await;
+    world.create_topic(leader, "T", "FIFO", 1).await;
+    let follower = leader % 3 + 1;
+    let client = world.client(follower, "c").await;
+    for body in ["first", "second"] {
+        client.send(message("T", body, |system| system.message_group = Some("g".to_owned()))).await;
+    }
+    world.create_group(leader, |group| group.consume_message_orderly = true).await;
+    assert!(replicas[usize::from(follower) - 1].parts().groups.get(GROUP).is_none(), "it is on its way");
+    let receive = async || client.receive_with("T", Some(30_000), |request| request.batch_size = 1).await.1;
+    let subscription = Subscription { group: Some(Resource::named(GROUP)), ..Subscription::default() };
+    let settle =
+        async { next(&mut converse(&client, settings::PubSub::Subscription(subscription)).await).await };
+    let (one, other, settled) = tokio::join!(receive(), receive(), settle);
+    assert_eq!(bodies(&[one, other].concat()), ["first"]);
+    let telemetry_command::Command::Settings(settings) = settled else { panic!("{settled:?}") };
+    let Some(settings::PubSub::Subscription(subscription)) = settings.pub_sub else { panic!("{settings:?}") };
+    assert_eq!(subscription.fifo, Some(true));
 }
 
 #[tokio::test(start_paused = true)]

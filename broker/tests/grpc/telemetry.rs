@@ -15,14 +15,14 @@ use crate::sending::{end, half};
 use crate::support::{Caller, GROUP, World, bodies, code};
 
 /// A stream on which the client says this, and stays.
-async fn converse(client: &Caller, settings: settings::PubSub) -> Answers<TelemetryCommand> {
+pub async fn converse(client: &Caller, settings: settings::PubSub) -> Answers<TelemetryCommand> {
     let settings = Settings { pub_sub: Some(settings), ..Settings::default() };
     let first = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
     let said: BoxStream<'static, TelemetryCommand> = stream::iter([first]).chain(stream::pending()).boxed();
     client.0.converse("Telemetry", said).await.unwrap()
 }
 
-async fn next(stream: &mut Answers<TelemetryCommand>) -> Command {
+pub async fn next(stream: &mut Answers<TelemetryCommand>) -> Command {
     let next = tokio::time::timeout(Duration::from_secs(300), stream.next()).await;
     next.expect("a command in time").unwrap().expect("an open stream").command.unwrap()
 }

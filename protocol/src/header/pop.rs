@@ -20,6 +20,8 @@ headers! {
         attempt_id: Option<Text> => "attemptId",
         // Our own: the client for which another broker hides the messages until it is done with them.
         held_by: Option<Text> => "heldBy",
+        // Our own: if true, the group's `consumeMessageOrderly` counts instead of `order`.
+        order_of_group: Option<bool> => "orderOfGroup",
     }
 
     /// The answer to POP_MESSAGE.
