@@ -71,8 +71,13 @@ impl Outcome {
     }
 
     pub(crate) fn per_cpu_second(&self) -> f64 {
-        self.messages as f64 / self.server_cpu.as_secs_f64().max(0.001)
+        per_cpu_second(self.messages, self.server_cpu)
     }
+}
+
+/// Messages for each second of CPU time; 0 when none was measured, as without `--pid`.
+pub(crate) fn per_cpu_second(messages: u64, cpu: Duration) -> f64 {
+    if cpu.is_zero() { 0.0 } else { messages as f64 / cpu.as_secs_f64() }
 }
 
 /// The results of one connection.

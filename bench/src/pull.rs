@@ -61,7 +61,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
         options.connections,
         reading.batch,
         all.messages as f64 / reading.seconds as f64,
-        all.messages as f64 / server_cpu.as_secs_f64().max(0.001),
+        crate::load::per_cpu_second(all.messages, server_cpu),
         all.bytes as f64 / reading.seconds as f64 / 1e6,
         all.pulls.value_at_quantile(0.50),
         all.pulls.value_at_quantile(0.99),
