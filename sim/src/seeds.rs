@@ -96,7 +96,7 @@ fn line(seed: u64, finding: &str) -> String {
     format!("seed {seed}: {finding} (repeat it: mqsim --seed {seed})")
 }
 
-/// The names of a scenario's workload, kind of cluster, flush mode and faults.
+/// The names of a scenario's workload, kind of cluster, flush mode and faults, and `library` if it has such clients.
 fn words(scenario: &Scenario) -> BTreeSet<String> {
     let name = |part: &dyn Debug| {
         let text = format!("{part:?}").to_lowercase();
@@ -104,7 +104,9 @@ fn words(scenario: &Scenario) -> BTreeSet<String> {
     };
     let faults = scenario.faults.iter().map(|planned| name(&planned.fault));
     let flush = if scenario.is_async { "async" } else { "sync" };
-    faults.chain([name(&scenario.shape), scenario.workload.name().to_owned(), flush.to_owned()]).collect()
+    let library = scenario.has_library.then_some("library");
+    let others = [scenario.workload.name(), flush].into_iter().chain(library).map(str::to_owned);
+    faults.chain([name(&scenario.shape)]).chain(others).collect()
 }
 
 /// Each run gets a new thread, so that the standard library's thread-local state is new too, as in a new process.
@@ -137,7 +139,7 @@ mod tests {
         let scenario = Scenario::of(7);
         let words = words(&scenario);
         assert!(words.contains(scenario.workload.name()), "{words:?}");
-        let shapes = ["group", "single", "pair", "found"];
+        let shapes = ["group", "groups", "single", "pair", "founding"];
         assert_eq!(shapes.into_iter().filter(|shape| words.contains(*shape)).count(), 1, "{words:?}");
         assert!(words.iter().all(|word| word.chars().all(char::is_alphabetic)), "{words:?}");
     }

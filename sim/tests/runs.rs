@@ -1,7 +1,11 @@
 //! The same seed gives the same run, and a cluster without faults has no findings.
 
+use std::collections::BTreeSet;
+
+use sim::fault::{Fault, draw};
 use sim::run::{Outcome, Scenario, run};
 use sim::world::Shape;
+use trial::Dice;
 use trial::workload::Kind;
 
 /// Each run has its own thread, as each process has.
@@ -11,16 +15,24 @@ fn on_own_thread(scenario: &Scenario) -> Outcome {
 
 #[test]
 fn the_same_seed_gives_the_same_history_byte_for_byte() {
-    // The first faults are enough: a build without optimisation is slow.
+    // Two faults are enough: a build without optimisation is slow.
     let first_faults = |seed| {
-        let mut scenario = Scenario::of(seed);
-        scenario.faults.truncate(6);
+        let mut scenario =
+            Scenario { shape: Shape::Groups(2), has_library: true, expires: false, ..Scenario::of(seed) };
+        scenario.faults = draw(Dice::new(seed), scenario.shape, 270_000);
+        scenario
+            .faults
+            .retain(|planned| matches!(planned.fault, Fault::Kill(_) | Fault::Partition | Fault::Stop(_)));
+        scenario.faults.truncate(2);
         scenario
     };
     let (one, again) = (on_own_thread(&first_faults(7)), on_own_thread(&first_faults(7)));
     let differs = one.history.iter().zip(&again.history).position(|(one, other)| one != other);
     assert_eq!(differs, None, "{:#?}", differs.map(|at| (&one.history[at], &again.history[at])));
-    assert_eq!((one.history.len(), one.findings), (again.history.len(), again.findings));
+    assert_eq!((one.history.len(), &one.of_library), (again.history.len(), &again.of_library));
+    assert_eq!([one.findings, again.findings], [[""; 0]; 2]);
+    let names: BTreeSet<_> = one.of_library.sends.iter().flatten().map(|(name, ..)| name).collect();
+    assert_eq!(names.len(), 2, "both groups have taken messages");
     assert!(one.requests > 100, "{} requests", one.requests);
     assert_ne!(one.history, on_own_thread(&first_faults(8)).history);
 }

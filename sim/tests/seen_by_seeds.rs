@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::Segments;
+use disk::{Disk, Segments};
 use runtime::Runtime;
-use sim::world::{COMMIT_LOG, Cluster, Machine, Shape, address};
+use sim::world::{Cluster, Group, Machine, Shape, address};
 use store::{Hooks, MessageStore, NoListener, StoreConfig, StoreError};
 use tokio::time::sleep;
 use trial::history::{Answer, Ended};
-use trial::view::Member;
+use trial::view::{Member, Probe};
 use trial::workload::{Extra, Wire};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -19,7 +19,9 @@ fn with_group(test: impl AsyncFnOnce(&mut Cluster, &Wire, u8)) {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     tokio.expect("a runtime").block_on(async {
         let runtime = Runtime::simulated(1, 0);
-        let mut cluster = Cluster::new(Shape::Group(3), 1, Vec::new(), &runtime);
+        // Messages are deleted when an operator asks for it.
+        let keys = vec![("fileReservedTime", "0".to_owned())];
+        let mut cluster = Cluster::new(Shape::Group(3), 1, keys, &runtime);
         cluster.start_all();
         sleep(10 * SECOND).await;
         let leader = cluster.leader().expect("a leader");
@@ -102,8 +104,8 @@ fn a_leader_that_stops_while_a_delayed_message_waits_for_a_majority_does_not_spi
 /// Deletes the first segment of a stopped replica as the store of the first release did: without the Raft log.
 fn delete_first_segment(machine: &Machine) {
     let disk = Arc::new(machine.disk().clone());
-    let segment_bytes = disk::Disk::list(&*disk, COMMIT_LOG.as_ref()).unwrap()[0].bytes;
-    let segments = Arc::new(Segments::open(disk.clone(), COMMIT_LOG.into(), segment_bytes).unwrap());
+    let segment_bytes = disk.list(&Group::FIRST.commit_log()).unwrap()[0].bytes;
+    let segments = Arc::new(Segments::open(disk.clone(), Group::FIRST.commit_log(), segment_bytes).unwrap());
     let config =
         StoreConfig { queue_file_bytes: 2_000, maintenance_paused: true, ..StoreConfig::new("/store") };
     let fatal = Arc::new(|error: &StoreError| unreachable!("{error}"));
@@ -139,5 +141,31 @@ fn a_group_starts_although_all_of_its_stores_have_deleted_a_segment_without_a_sn
             sleep(SECOND).await;
             assert_eq!(cluster.machine(number).broker().expect("it runs").store.max_offset("T", 0), 9);
         }
+    });
+}
+
+#[test]
+fn a_replica_starts_at_once_although_a_damaged_entry_that_it_applies_again_has_expired_on_the_others() {
+    with_group(async |cluster, wire, leader| {
+        // The tables are saved every two seconds.
+        sleep(SECOND / 2).await;
+        for value in 0..14 {
+            let sent = wire.send(member(leader), 0, value, 1 << 20, Extra::default()).await;
+            assert!(matches!(sent, Ended::Ok(_)));
+        }
+        sleep(SECOND / 2).await;
+        let follower = leader % 3 + 1;
+        cluster.machine(follower).kill();
+        let first_segment = Group::FIRST.commit_log().join(format!("{:020}", 0));
+        cluster.machine(follower).disk().damage(&first_segment, 3 << 19);
+        let probe = Probe::new(Arc::new(cluster.view(cluster.machine(leader).runtime())));
+        for other in cluster.brokers().filter(|other| *other != follower) {
+            assert!(probe.delete_expired(member(other)).await);
+            assert!(!cluster.machine(other).disk().exists(&first_segment), "each deletes its own files");
+        }
+        cluster.start_all();
+        sleep(10 * SECOND).await;
+        assert_eq!(cluster.machine(follower).end_reason(), None);
+        assert_eq!(cluster.machine(follower).broker().expect("it runs").store.max_offset("T", 0), 14);
     });
 }

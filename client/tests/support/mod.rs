@@ -5,15 +5,14 @@
 mod broker;
 mod names;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, ClientConfig, ConsumerConfig, MessageExt};
-use net::{MemoryNetwork, Network};
+use net::Network;
 use parking_lot::Mutex;
 use remoting::{Handler, Server, ServerConfig};
-use runtime::Runtime;
 
 pub use broker::{Broker, Store};
 pub use names::Names;
@@ -31,14 +30,10 @@ pub async fn until(what: &str, condition: impl Fn() -> bool) {
     assert!(waited.await.is_ok(), "waited in vain until {what}");
 }
 
-pub fn serve(network: &Network, handler: Arc<dyn Handler>) -> Server {
-    let ip = match network {
-        Network::Tcp | Network::Tls { .. } => Ipv4Addr::LOCALHOST.into(),
-        Network::Memory { host, .. } => *host,
-    };
-    let config =
-        ServerConfig { drain_max: Duration::from_millis(100), ..ServerConfig::new(SocketAddr::new(ip, 0)) };
-    Server::bind(config, network, handler).unwrap()
+pub fn serve(handler: Arc<dyn Handler>) -> Server {
+    let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0);
+    let config = ServerConfig { drain_max: Duration::from_millis(100), ..ServerConfig::new(address) };
+    Server::bind(config, &Network::Tcp, handler).unwrap()
 }
 
 /// One name server and its brokers.
@@ -47,22 +42,15 @@ pub struct Cluster {
     pub brokers: Vec<Arc<Broker>>,
     servers: Vec<Option<Server>>,
     name_server: Server,
-    /// The network of a simulation; without one everything is on this machine.
-    simulated: Option<MemoryNetwork>,
 }
 
 impl Cluster {
     /// Starts a cluster of masters `broker-a`, `broker-b`, … in which each of these topics has this many queues at each
     /// master.
     pub fn start(brokers: usize, topics: &[(&str, i32)]) -> Self {
-        Self::start_on(None, brokers, topics)
-    }
-
-    /// The same on hosts of a simulated network: the name server has number 1, brokers begin at 11, clients at 101.
-    pub fn start_on(simulated: Option<MemoryNetwork>, brokers: usize, topics: &[(&str, i32)]) -> Self {
         let names = Arc::new(Names::default());
-        let name_server = serve(&host(simulated.as_ref(), 1), names.clone());
-        let mut cluster = Self { names, brokers: Vec::new(), servers: Vec::new(), name_server, simulated };
+        let name_server = serve(names.clone());
+        let mut cluster = Self { names, brokers: Vec::new(), servers: Vec::new(), name_server };
         for index in 0..brokers {
             let letter = char::from(b'a' + u8::try_from(index).unwrap());
             cluster.add(&format!("broker-{letter}"), Arc::default());
@@ -76,8 +64,7 @@ impl Cluster {
     /// Starts another broker on this store and makes it master of its name.
     pub fn add(&mut self, name: &str, store: Arc<Mutex<Store>>) -> Arc<Broker> {
         let broker = Arc::new(Broker::new(name, store, self.names.clone()));
-        let number = 11 + u8::try_from(self.brokers.len()).unwrap();
-        let server = serve(&host(self.simulated.as_ref(), number), broker.clone());
+        let server = serve(broker.clone());
         broker.set_address(server.local_addr());
         self.names.set_master(name, &server.local_addr().to_string());
         self.brokers.push(broker.clone());
@@ -96,23 +83,11 @@ impl Cluster {
         Client::start(ClientConfig::new(&self.name_server.local_addr().to_string())).unwrap()
     }
 
-    /// A client of a simulation.
-    pub fn simulated_client(&self, runtime: &Runtime, number: u8) -> Client {
-        let network = host(self.simulated.as_ref(), 100 + number);
-        let config = ClientConfig::new(&self.name_server.local_addr().to_string());
-        Client::start_on(config, runtime, &network).unwrap()
-    }
-
     pub fn bodies(&self) -> Vec<String> {
         let mut bodies: Vec<_> = self.brokers.iter().flat_map(|broker| broker.bodies()).collect();
         bodies.sort();
         bodies
     }
-}
-
-fn host(simulated: Option<&MemoryNetwork>, number: u8) -> Network {
-    let host = IpAddr::V4(Ipv4Addr::new(10, 0, 0, number));
-    simulated.map_or(Network::Tcp, |network| Network::Memory { network: network.clone(), host })
 }
 
 /// A consumer with short intervals.

@@ -66,13 +66,19 @@ pub enum Fault {
     FlippedBit,
     /// The wall clock jumps, forwards or back.
     ClockJump(Target),
+    /// The wall clock runs too fast or too slowly, until it is corrected.
+    ClockDrift(Target),
+    /// An operator changes the configuration of a running broker.
+    Reconfigure(Target),
     /// The leader hands over to another replica.
     Transfer,
     /// An operator takes a replica out of the group, and lets it join again with an empty disk.
     Replace,
     /// An operator makes the brokers delete the log files that they no longer need.
     Purge,
-    /// An operator makes a master's store the beginning of a group.
+    /// A follower is away until the others have deleted what it lacks, and is killed while it takes over their snapshot.
+    LeftBehind,
+    /// An operator makes a master's store the beginning of a group. Every second time its first start is killed midway.
     Found,
 }
 
@@ -134,11 +140,15 @@ impl Fault {
         Self::FlippedBit,
         Self::ClockJump(Target::Leader),
         Self::ClockJump(Target::All),
+        Self::ClockDrift(Target::Any),
+        Self::Reconfigure(Target::All),
         Self::Transfer,
         Self::Swapping(Target::Leader),
         Self::Replace,
         Self::Purge,
         Self::Purge,
+        Self::LeftBehind,
+        Self::LeftBehind,
     ];
 
     /// The faults while a group forms: they leave the data of its first replica alone.

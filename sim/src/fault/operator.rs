@@ -1,17 +1,18 @@
 //! What operators do to a cluster while it works.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use protocol::{RemotingCommand, RequestCode};
 use tokio::time::Instant;
 use trial::Dice;
 use trial::history::Ended;
-use trial::view::Member;
+use trial::view::{Member, Probe};
 use trial::workload::Wire;
 
 use super::strike::Injector;
-use crate::world::address;
+use crate::world::Group;
 
 /// How long an operator repeats the request for a change of the members.
 const INSISTS_FOR: Duration = Duration::from_secs(90);
@@ -21,8 +22,15 @@ const ASKS_AGAIN: Duration = Duration::from_millis(500);
 const CLASSIC_FOR: Duration = Duration::from_secs(15);
 /// A topic that no workload uses.
 const FIRST_TOPIC: &str = "First";
-/// The port for the other replicas.
-const RAFT_PORT: u16 = 40_911;
+/// So many messages of this size fill a segment.
+const FILLERS: (u64, usize) = (8, 900_000);
+/// Keys that take effect at once, and leave the promises of a run as they are.
+const LIVE_KEYS: [&str; 4] = [
+    "maxTransferBytesOnMessageInMemory=4096",
+    "maxTransferBytesOnMessageInMemory=262144",
+    "shortPollingTimeMills=500",
+    "maxMessageSize=1048576",
+];
 
 /// A change of the group's members.
 #[derive(Debug, Clone, Copy)]
@@ -47,30 +55,37 @@ impl Injector {
         tracing::info!(to, ?outcome, "the lead was handed over");
     }
 
-    /// Takes a replica out of the group, and lets it join again with an empty disk. The disk is emptied only when the group has removed the
-    /// replica: until then its vote counts, and the group may need its entries.
+    /// Takes a machine's replicas out of their groups, and lets them join again with an empty disk. The disk is emptied only when all groups
+    /// have removed their replica: until then its vote counts, and the group may need its entries.
     pub(super) async fn replace(&self, targets: &[u8]) {
         let [machine] = *targets else { return };
-        if self.insist(machine, Change::Remove).await {
+        if self.insist_in_all(machine, Change::Remove).await {
             self.on(targets, |machine| {
                 machine.replace_disk();
                 machine.start();
             });
         }
-        let is_back = self.insist(machine, Change::Add).await;
+        let is_back = self.insist_in_all(machine, Change::Add).await;
         tracing::info!(machine, is_back, "a replica was replaced");
     }
 
+    async fn insist_in_all(&self, machine: u8, change: Change) -> bool {
+        let groups = self.cluster.lock().shape().groups();
+        let changed = join_all(groups.map(|group| self.insist(group, machine, change))).await;
+        changed.into_iter().all(|is_done| is_done)
+    }
+
     /// Asks the leader among the other replicas to remove or add this one, until it has done so.
-    async fn insist(&self, machine: u8, change: Change) -> bool {
-        let (name, raft) = (format!("n{machine}"), SocketAddr::new(address(machine), RAFT_PORT));
+    async fn insist(&self, group: Group, machine: u8, change: Change) -> bool {
+        let (name, raft) = (format!("n{machine}"), group.raft_address(machine));
+        let probe = Probe::new(Arc::new(self.cluster.lock().view_of(group, &self.view.runtime)));
         let deadline = Instant::now() + INSISTS_FOR;
         while Instant::now() < deadline {
-            let leader = self.cluster.lock().leader().filter(|leader| *leader != machine);
+            let leader = self.cluster.lock().leader_of(group).filter(|leader| *leader != machine);
             if let Some(leader) = leader.map(|leader| Member::from(leader - 1)) {
                 let is_done = match change {
-                    Change::Remove => self.probe.remove_replica(leader, &name).await,
-                    Change::Add => self.probe.add_replica(leader, &name, raft).await,
+                    Change::Remove => probe.remove_replica(leader, &name).await,
+                    Change::Add => probe.add_replica(leader, &name, raft).await,
                 };
                 if is_done {
                     return true;
@@ -86,6 +101,37 @@ impl Injector {
         for machine in targets {
             let is_done = self.probe.delete_expired(Member::from(machine - 1)).await;
             tracing::info!(machine, is_done, "expired files were deleted");
+        }
+    }
+
+    /// Kills followers, lets the others fill and delete two segments, and starts the followers for a few changes of their disks.
+    pub(super) async fn leave_behind(&self, targets: &[u8], dice: &mut Dice) {
+        self.on(targets, |machine| {
+            machine.keep_down();
+            machine.kill();
+        });
+        let (wire, (count, bytes)) = (Wire::new(Arc::clone(&self.view)), FILLERS);
+        for _ in 0..2 * count {
+            let Some(leader) = self.cluster.lock().leader() else { break };
+            wire.send_to(Member::from(leader - 1), FIRST_TOPIC, 0, dice.roll(), bytes, "").await;
+        }
+        tokio::time::sleep(ASKS_AGAIN).await;
+        let others: Vec<u8> =
+            self.cluster.lock().brokers().filter(|other| !targets.contains(other)).collect();
+        self.purge(&others).await;
+        self.on(targets, |machine| {
+            machine.start();
+            machine.kill_after(dice.below(300));
+        });
+    }
+
+    /// Changes a key of the first group's running brokers.
+    pub(super) async fn reconfigure(&self, targets: &[u8], dice: &mut Dice) {
+        let key = *dice.pick(&LIVE_KEYS).expect("there are keys");
+        for machine in targets {
+            let request = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(key);
+            let answer = self.probe.ask(Group::FIRST.address(*machine), request).await;
+            tracing::info!(machine, key, code = answer.map(|answer| answer.code), "a key was changed");
         }
     }
 
@@ -109,10 +155,13 @@ impl Injector {
     }
 
     /// Starts the replicas of a group, the first of them on the master's store.
-    pub(super) fn found(&self) {
+    pub(super) fn found(&self, dice: &mut Dice) {
         let mut cluster = self.cluster.lock();
         cluster.make_group();
         let brokers: Vec<u8> = cluster.brokers().collect();
         brokers.iter().for_each(|number| cluster.machine_mut(*number).start());
+        if dice.chance(50) {
+            cluster.machine(1).kill_after(dice.below(200));
+        }
     }
 }

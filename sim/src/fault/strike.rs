@@ -1,6 +1,6 @@
 //! Carries out faults and undoes them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use trial::view::{ClusterView, Member, Probe};
 
 use super::kind::{Fault, Target};
 use super::plan::Planned;
-use crate::world::{COMMIT_LOG, Cluster, Machine, Shape, address};
+use crate::world::{Cluster, Group, Machine, Shape, address};
 
 /// The machines of a pair.
 const MASTER: u8 = 1;
@@ -142,7 +142,7 @@ impl Injector {
             }
             Fault::FailedSync(_) => self.on(targets, |machine| machine.disk().fail_sync(dice.between(1, 10))),
             Fault::FullDisk(_) => self.on(targets, |machine| {
-                let used = machine.disk().space(Path::new(COMMIT_LOG)).map_or(0, |space| space.used);
+                let used = machine.disk().space(&Group::FIRST.commit_log()).map_or(0, |space| space.used);
                 machine.disk().set_capacity(Some(used + dice.below(FREE_BYTES_MAX)));
             }),
             Fault::Unreadable => self.on(targets, |machine| {
@@ -165,6 +165,7 @@ impl Injector {
                 self.on(targets, |machine| machine.runtime().set_wall_clock_forward(-jump_ms));
                 return;
             }
+            Fault::ClockDrift(_) => return self.drift(targets, lasts, &mut dice).await,
             Fault::LeaderElected | Fault::ElectorsPowerCut => {
                 let is_power_cut = planned.fault == Fault::ElectorsPowerCut;
                 return self.strike_elected(targets, is_power_cut, lasts, &mut dice).await;
@@ -172,7 +173,9 @@ impl Injector {
             Fault::Transfer => return self.transfer(&mut dice).await,
             Fault::Replace => return self.replace(targets).await,
             Fault::Purge => return self.purge(targets).await,
-            Fault::Found => return self.found(),
+            Fault::Reconfigure(_) => return self.reconfigure(targets, &mut dice).await,
+            Fault::LeftBehind => self.leave_behind(targets, &mut dice).await,
+            Fault::Found => return self.found(&mut dice),
         }
         if matches!(planned.fault, Fault::Kill(_) | Fault::KillInStop(_) | Fault::PowerCut(_)) {
             self.look_at_slave(targets);
@@ -203,9 +206,19 @@ impl Injector {
         self.on(targets, heal);
     }
 
+    /// Lets the wall clocks run up to a fifth faster or slower, and then corrects them at once.
+    async fn drift(&self, targets: &[u8], lasts: Duration, dice: &mut Dice) {
+        let (step_ms, steps) = (dice.between(0, 40) as i64 - 20, lasts.as_millis() as i64 / 100);
+        for _ in 0..steps {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            self.on(targets, |machine| machine.runtime().set_wall_clock_forward(step_ms));
+        }
+        self.on(targets, |machine| machine.runtime().set_wall_clock_forward(-step_ms * steps));
+    }
+
     fn note(&self, planned: &Planned, targets: &[u8], phase: FaultPhase) {
         let nemesis = match planned.fault {
-            Fault::ClockJump(_) => FaultNote::CLOCK_JUMP.to_owned(),
+            Fault::ClockJump(_) | Fault::ClockDrift(_) => FaultNote::CLOCK_JUMP.to_owned(),
             other => format!("{other:?}"),
         };
         let note = FaultNote {
@@ -225,7 +238,7 @@ impl Injector {
             if cluster.shape() != Shape::Pair || !dead.contains(&MASTER) {
                 return;
             }
-            crate::run::read(cluster.machine(SLAVE)).digest.end
+            crate::run::read(cluster.machine(SLAVE), Group::FIRST).digest.end
         };
         let op = self.recorder.invoke(Event::NEMESIS, Call::LogEnd { node: Member::from(SLAVE - 1) });
         self.recorder.complete(Event::NEMESIS, op, &Ended::Ok(Answer::End(end)));
@@ -257,6 +270,8 @@ impl Injector {
             | Fault::SlowDisk(target)
             | Fault::HangingDisk(target)
             | Fault::FullDisk(target)
+            | Fault::Reconfigure(target)
+            | Fault::ClockDrift(target)
             | Fault::ClockJump(target) => target,
             Fault::LeaderAlone | Fault::LeaderHalfDeaf | Fault::Transfer => Target::Leader,
             Fault::Partition
@@ -266,10 +281,11 @@ impl Injector {
             | Fault::Purge
             | Fault::Found => Target::All,
             Fault::OneWay => Target::Any,
+            Fault::LeftBehind => Target::Follower,
             // Only one disk may lose synced bytes: the others still have them.
             Fault::FailedSync(_) => return vec![self.sick],
             Fault::Unreadable | Fault::FlippedBit | Fault::Replace => {
-                let is_repaired = matches!(cluster.shape(), Shape::Group(_) | Shape::Founding(_));
+                let is_repaired = cluster.shape().is_raft();
                 return if is_repaired && leader != Some(self.sick) { vec![self.sick] } else { Vec::new() };
             }
         };
@@ -346,14 +362,14 @@ fn heal(machine: &mut Machine) {
     machine.start();
 }
 
-/// A random place in the log with records in the whole part that would be lost.
+/// A random place in the first group's log with records in the whole part that would be lost.
 fn place_in_log(machine: &Machine, dice: &mut Dice) -> Option<(PathBuf, u64)> {
-    let files = machine.disk().list(Path::new(COMMIT_LOG)).ok()?;
+    let files = machine.disk().list(&Group::FIRST.commit_log()).ok()?;
     let starts = files.iter().filter_map(|file| Some((file.name.parse::<u64>().ok()?, file.bytes)));
-    let end = crate::run::read(machine).digest.end;
+    let end = crate::run::read(machine, Group::FIRST).digest.end;
     let full: Vec<(u64, u64)> = starts
         .map(|(start, bytes)| (start, bytes.min(end.saturating_sub(start)) / LOST_BYTES * LOST_BYTES))
         .collect();
     let (start, bytes) = *dice.pick(&full)?;
-    (bytes > 0).then(|| (Path::new(COMMIT_LOG).join(format!("{start:020}")), dice.below(bytes)))
+    (bytes > 0).then(|| (Group::FIRST.commit_log().join(format!("{start:020}")), dice.below(bytes)))
 }

@@ -47,9 +47,12 @@ const OLD_FAULTS: &[Planted] = &[
     bug("late-answer-counts", &["group", "slowlinks"]),
     bug("proposal-outlives-term", &["group", "transaction", "slowdisk"]),
     bug("state-file-gap", &["pair", "killmidway"]),
-    bug("empty-log-begins-late", &["group", "log", "replace"]),
+    bug("empty-log-begins-late", &["leftbehind", "replace"]),
     bug("full-disk-ends", &["fulldisk"]),
     bug("copy-refused", &["founding"]),
+    bug("directory-means-group", &["founding"]),
+    bug("classic-tables-unsaved", &["founding"]),
+    bug("tables-outlive-log", &["leftbehind"]),
     bug("unanswered-forgotten", &["group", "receive", "killmidway"]),
 ];
 

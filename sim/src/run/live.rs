@@ -17,6 +17,7 @@ use trial::history::{Event, FaultNote, Recorder, pair};
 use trial::view::{ClusterView, Member};
 use trial::workload::{Field, Run, Workload, administer, check_administration, observe};
 
+use super::library::{Library, Seen};
 use super::scenario::Scenario;
 use super::{logs, panics, stored};
 use crate::fault::{Fault, Injector, Planned};
@@ -40,6 +41,8 @@ pub struct Outcome {
     pub findings: Vec<String>,
     /// The operations of clients, their results, and the faults.
     pub history: Vec<Event>,
+    /// What the clients of the library sent and consumed.
+    pub of_library: Seen,
     /// Requests of clients.
     pub requests: usize,
     /// How long it took on the simulated clock.
@@ -70,8 +73,17 @@ async fn live(scenario: &Scenario) -> Outcome {
     let keeping = tokio::spawn(keep_up(Arc::clone(&cluster), Arc::clone(&ended)));
 
     let workload = scenario.workload.make();
+    let views = scenario.shape.groups().map(|group| cluster.lock().view_of(group, &chance));
+    let library = scenario.has_library.then(|| Library::start(views.collect()));
     let drained = load(scenario, &cluster, &view, &recorder, workload.as_ref(), &dice).await;
-    let stored = stored::compare(&cluster, SERVES_WITHIN).await;
+    let of_library = match library {
+        Some(library) => library.finish().await,
+        None => Default::default(),
+    };
+    let mut stored = Vec::new();
+    for group in scenario.shape.groups() {
+        stored.push(stored::compare(&cluster, group, SERVES_WITHIN).await);
+    }
     keeping.abort();
     let history = recorded.take();
     let ends = std::mem::take(&mut *ended.lock()).into_iter();
@@ -81,12 +93,13 @@ async fn live(scenario: &Scenario) -> Outcome {
         .collect();
     let judged = judge(&history, drained, workload.as_ref(), &view, scenario);
     findings.extend(judged.unwrap_or_else(|why| vec![why]));
-    findings.extend(sentences(&stored));
-    let requests = history.iter().filter(|event| event.call.is_some()).count();
+    findings.extend(stored.iter().flat_map(sentences));
+    findings.extend(of_library.findings());
+    let requests = history.iter().filter(|event| event.call.is_some()).count() + of_library.sends.len();
     // The tasks of the machines have to end before the runtime.
     cluster.lock().machines().for_each(|machine| machine.kill());
     tokio::time::sleep(Duration::from_millis(1)).await;
-    Outcome { findings, history, requests, simulated: began.elapsed() }
+    Outcome { findings, history, of_library, requests, simulated: began.elapsed() }
 }
 
 /// The whole load, from the first topic to the last message. The error names what the cluster did not do in time.

@@ -1,5 +1,6 @@
 //! One run from its seed: a cluster, its load, its faults, and the verdict.
 
+mod library;
 mod live;
 mod logs;
 pub mod panics;
@@ -7,6 +8,7 @@ mod scenario;
 mod shorten;
 mod stored;
 
+pub use library::{Place, Seen};
 pub use live::{Outcome, run};
 pub use logs::Logs;
 pub use scenario::Scenario;

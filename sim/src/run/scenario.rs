@@ -4,7 +4,7 @@ use trial::Dice;
 use trial::workload::Kind;
 
 use crate::fault::{self, Fault, Planned};
-use crate::world::Shape;
+use crate::world::{Keys, Shape};
 
 /// How long faults strike, in simulated milliseconds.
 const FAULTS_MS: u64 = 270_000;
@@ -20,6 +20,9 @@ const GRPC_PERCENT: u64 = 20;
 /// How many of a hundred runs have brokers with ASYNC_FLUSH.
 const ASYNC_PERCENT: u64 = 25;
 
+/// How many of a hundred runs with one broker name have clients of the library. All runs with several have them.
+const LIBRARY_PERCENT: u64 = 20;
+
 /// The plan of a run.
 #[derive(Debug, Clone)]
 pub struct Scenario {
@@ -33,12 +36,16 @@ pub struct Scenario {
     pub workload: Kind,
     /// Whether administration runs beside the clients.
     pub is_administered: bool,
+    /// Whether producers and consumers of the crate `client` run beside them.
+    pub has_library: bool,
     /// Bytes of a message's body.
     pub body_bytes: usize,
     /// Whether old messages may be deleted while the run goes on.
     pub expires: bool,
     /// Whether checkpoints hold units of queues, as they do on a broker with thousands of queues.
     pub holds_units: bool,
+    /// Whether tables have journals, as they do when they are large.
+    pub has_journals: bool,
     /// Whether brokers acknowledge what is not on their disks yet. No fault of such a run takes anything from a disk.
     pub is_async: bool,
     /// The faults.
@@ -56,10 +63,13 @@ impl Scenario {
             0..15 => Shape::Single,
             15..30 => Shape::Pair,
             30..42 => Shape::Founding(3),
+            42..48 => Shape::Groups(2),
+            48..51 => Shape::Groups(3),
             _ => Shape::Group(3),
         };
         // With other workloads, consumers need every message.
-        let expires = workload == Kind::Log && chosen.chance(50);
+        let has_library = matches!(shape, Shape::Groups(_)) || dice.fork("library").chance(LIBRARY_PERCENT);
+        let expires = workload == Kind::Log && chosen.chance(50) && !has_library;
         let body_bytes = if expires { LARGE_BODY_BYTES } else { BODY_BYTES };
         let is_administered = chosen.chance(50);
         let mut faults = fault::draw(dice.fork("faults"), shape, FAULTS_MS);
@@ -68,8 +78,9 @@ impl Scenario {
         let is_async = dice.fork("flush").chance(ASYNC_PERCENT);
         faults.retain(|planned| match planned.fault {
             fault if fault.loses_bytes() => !is_async,
-            Fault::ClockJump(_) => !is_timed,
+            Fault::ClockJump(_) | Fault::ClockDrift(_) => !is_timed,
             Fault::Purge => expires,
+            Fault::LeftBehind => expires && shape.is_raft(),
             _ => true,
         });
         let holds_units = dice.fork("checkpoints").chance(50);
@@ -79,20 +90,23 @@ impl Scenario {
             name_servers,
             workload,
             is_administered,
+            has_library,
             body_bytes,
             expires,
             holds_units,
+            has_journals: dice.fork("journals").chance(50),
             is_async,
             faults,
         }
     }
 
     /// The keys of all brokers, beside those that depend on the kind of cluster.
-    pub(super) fn keys(&self) -> Vec<(&'static str, String)> {
+    pub(super) fn keys(&self) -> Keys {
         let expiry = self.expires.then(|| ("fileReservedTime", "0".to_owned()));
         let held = self.holds_units.then(|| ("flushConsumeQueuesPerCheckpoint", "1".to_owned()));
         let flush = self.is_async.then(|| ("flushDiskType", "ASYNC_FLUSH".to_owned()));
-        expiry.into_iter().chain(held).chain(flush).collect()
+        let journals = self.has_journals.then(|| ("tableJournalMinBytes", "0".to_owned()));
+        expiry.into_iter().chain(held).chain(journals).chain(flush).collect()
     }
 }
 

@@ -7,17 +7,13 @@ use net::{MemoryNetwork, Network};
 use runtime::Runtime;
 use trial::view::{ClusterView, Mode};
 
+use super::group::Group;
 use super::machine::{Machine, address};
-use super::program::Program;
+use super::program::{Keys, Program};
 
 /// The time at which every run begins: midnight of 1 January 2026, in milliseconds since 1970.
 pub const BEGIN_MS: i64 = 1_767_225_600_000;
 
-/// Where brokers keep their messages.
-pub const COMMIT_LOG: &str = "/store/commitlog";
-
-/// The port of every broker.
-const BROKER_PORT: u16 = 10_911;
 /// The port of every name server.
 const NAME_SERVER_PORT: u16 = 9_876;
 /// The first name server's machine.
@@ -30,6 +26,8 @@ const CLIENTS: u8 = 201;
 pub enum Shape {
     /// A Raft group of so many replicas.
     Group(u8),
+    /// So many Raft groups of three. The process of each machine has a replica of each.
+    Groups(u8),
     /// One master that waits for its disk.
     Single,
     /// A master that waits for its disk and its slave, and the slave.
@@ -43,9 +41,20 @@ impl Shape {
     pub fn brokers(self) -> std::ops::RangeInclusive<u8> {
         match self {
             Self::Group(replicas) | Self::Founding(replicas) => 1..=replicas,
+            Self::Groups(_) => 1..=3,
             Self::Single => 1..=1,
             Self::Pair => 1..=2,
         }
+    }
+
+    /// Its broker names.
+    pub fn groups(self) -> impl Iterator<Item = Group> {
+        (0..if let Self::Groups(count) = self { count } else { 1 }).map(Group)
+    }
+
+    /// Whether its brokers are replicas, at least in the end.
+    pub fn is_raft(self) -> bool {
+        !matches!(self, Self::Single | Self::Pair)
     }
 }
 
@@ -58,13 +67,13 @@ pub struct Cluster {
     /// The name servers' addresses, as in the brokers' configuration.
     names: String,
     /// The keys of every broker of this run, beside those that depend on its role.
-    keys: Vec<(&'static str, String)>,
+    keys: Keys,
     chance: Runtime,
 }
 
 impl Cluster {
     /// A cluster whose machines are off. Must be made on a tokio runtime of one thread whose time is paused.
-    pub fn new(shape: Shape, name_servers: u8, keys: Vec<(&'static str, String)>, chance: &Runtime) -> Self {
+    pub fn new(shape: Shape, name_servers: u8, keys: Keys, chance: &Runtime) -> Self {
         let network = MemoryNetwork::new(chance.random());
         let name_server_numbers = FIRST_NAME_SERVER..FIRST_NAME_SERVER + name_servers;
         let names: Vec<String> = name_server_numbers
@@ -91,9 +100,8 @@ impl Cluster {
     }
 
     fn broker(&self, shape: Shape, number: u8) -> Program {
-        let mut keys = keys(shape, number, &self.names);
-        keys.extend(self.keys.iter().cloned());
-        Program::Broker(keys)
+        let of_group = |group| [keys(shape, group, number, &self.names), self.keys.clone()].concat();
+        Program::Brokers(shape.groups().map(of_group).collect())
     }
 
     /// Configures all machines as replicas of one group, from their next start on.
@@ -114,18 +122,23 @@ impl Cluster {
         &self.network
     }
 
-    /// The cluster as its clients see it.
+    /// The first group as its clients see it.
     pub fn view(&self, runtime: &Runtime) -> ClusterView {
-        let brokers = self.shape.brokers().map(|number| SocketAddr::new(address(number), BROKER_PORT));
+        self.view_of(Group::FIRST, runtime)
+    }
+
+    /// The same for any group.
+    pub fn view_of(&self, group: Group, runtime: &Runtime) -> ClusterView {
+        let brokers = self.shape.brokers().map(|number| group.address(number));
         let names = self.name_servers().map(|number| SocketAddr::new(address(number), NAME_SERVER_PORT));
         ClusterView {
             mode: match self.shape {
-                Shape::Group(_) => Mode::Raft,
+                Shape::Group(_) | Shape::Groups(_) => Mode::Raft,
                 Shape::Single => Mode::SingleSync,
                 Shape::Pair => Mode::SyncMaster,
                 Shape::Founding(_) => Mode::Founding,
             },
-            broker_name: "broker-a".to_owned(),
+            broker_name: group.name(),
             brokers: brokers.collect(),
             name_servers: names.collect(),
             topic: "T".to_owned(),
@@ -152,7 +165,7 @@ impl Cluster {
 
     /// The machines that have a broker now.
     pub fn brokers(&self) -> impl Iterator<Item = u8> {
-        let is_one = |machine: &&Machine| matches!(machine.program(), Program::Broker(_));
+        let is_one = |machine: &&Machine| matches!(machine.program(), Program::Brokers(_));
         self.machines().filter(is_one).map(Machine::number)
     }
 
@@ -162,13 +175,18 @@ impl Cluster {
         self.machines().filter(is_one).map(Machine::number)
     }
 
-    /// The broker that leads, or is the master.
+    /// The broker that leads the first group, or is the master.
     pub fn leader(&self) -> Option<u8> {
-        if matches!(self.shape, Shape::Single | Shape::Pair) || self.brokers().count() == 1 {
+        self.leader_of(Group::FIRST)
+    }
+
+    /// The same for any group.
+    pub fn leader_of(&self, group: Group) -> Option<u8> {
+        if !self.shape.is_raft() || self.brokers().count() == 1 {
             return Some(1);
         }
         let leads = |machine: &Machine| {
-            let log = machine.broker()?.raft_log()?;
+            let log = machine.broker_of(group)?.raft_log()?;
             let status = log.status();
             let status = status.borrow();
             status.ready.then_some((status.term, machine.number()))
@@ -187,12 +205,14 @@ impl Cluster {
     }
 }
 
-fn keys(shape: Shape, number: u8, names: &str) -> Vec<(&'static str, String)> {
+fn keys(shape: Shape, group: Group, number: u8, names: &str) -> Keys {
     let mut keys = vec![
-        ("brokerName", "broker-a".to_owned()),
+        ("brokerName", group.name()),
+        ("listenPort", group.address(number).port().to_string()),
+        ("grpcServerPort", (8_081 + u16::from(group.0)).to_string()),
         ("brokerIP1", address(number).to_string()),
         ("namesrvAddr", names.to_owned()),
-        ("storePathRootDir", "/store".to_owned()),
+        ("storePathRootDir", group.root()),
         ("flushDiskType", "SYNC_FLUSH".to_owned()),
         // Small files: a run writes little, and each file's end is a place where something can go wrong. No segment of a group is
         // smaller than the largest entry.
@@ -210,11 +230,12 @@ fn keys(shape: Shape, number: u8, names: &str) -> Vec<(&'static str, String)> {
         ("transactionCheckMax", "1000".to_owned()),
     ];
     match shape {
-        Shape::Group(replicas) => {
-            let peers: Vec<String> = (1..=replicas).map(|n| format!("n{n}-{}:40911", address(n))).collect();
+        Shape::Group(_) | Shape::Groups(_) => {
+            let peers: Vec<String> =
+                shape.brokers().map(|n| format!("n{n}-{}", group.raft_address(n))).collect();
             keys.extend([
                 ("enableDLegerCommitLog", "true".to_owned()),
-                ("dLegerGroup", "broker-a".to_owned()),
+                ("dLegerGroup", group.name()),
                 ("dLegerPeers", peers.join(";")),
                 ("dLegerSelfId", format!("n{number}")),
                 ("handOverWaitTimeSeconds", "5".to_owned()),

@@ -10,6 +10,7 @@ use net::{MemoryNetwork, Network};
 use parking_lot::Mutex;
 use runtime::{Process, Runtime};
 
+use super::group::Group;
 use super::process_disk::{Access, ProcessDisk};
 use super::program::{Place, Program};
 
@@ -33,7 +34,7 @@ struct Life {
     process: Process,
     access: Arc<Access>,
     shutdown: Shutdown,
-    broker: Arc<Mutex<Weak<BrokerParts>>>,
+    brokers: Arc<Mutex<Vec<Weak<BrokerParts>>>>,
 }
 
 /// The address of a machine.
@@ -57,7 +58,7 @@ impl Machine {
     pub fn name(&self) -> String {
         match self.program {
             Program::NameServer => format!("name-server-{}", self.number),
-            Program::Broker(_) => format!("broker-{}", self.number),
+            Program::Brokers(_) => format!("broker-{}", self.number),
         }
     }
 
@@ -93,8 +94,7 @@ impl Machine {
         if self.is_running() {
             return;
         }
-        let (access, shutdown, broker) =
-            (Arc::new(Access::default()), Shutdown::new(), Arc::new(Mutex::new(Weak::new())));
+        let (access, shutdown, brokers) = (Arc::new(Access::default()), Shutdown::new(), Arc::default());
         let (cut_off, network, host) = (Arc::clone(&access), self.network.clone(), address(self.number));
         let process = Process::new(&self.name(), move |reason| {
             cut_off.end();
@@ -113,7 +113,7 @@ impl Machine {
             runtime: self.runtime.clone(),
             network: Network::Memory { network: self.network.clone(), host },
             shutdown: shutdown.clone(),
-            broker: Arc::clone(&broker),
+            brokers: Arc::clone(&brokers),
         };
         let main = self.program.clone().run(place);
         process.spawn(async move {
@@ -123,7 +123,7 @@ impl Machine {
             };
             Process::exit_simulated(&ended);
         });
-        self.life = Some(Life { process, access, shutdown, broker });
+        self.life = Some(Life { process, access, shutdown, brokers });
     }
 
     /// From now on the process is not restarted when it ends.
@@ -148,9 +148,15 @@ impl Machine {
         self.life.as_ref()?.process.end_reason()
     }
 
-    /// The running broker, once it has started.
+    /// The running broker of the first group, once it has started.
     pub fn broker(&self) -> Option<Arc<BrokerParts>> {
-        self.life.as_ref().filter(|life| !life.process.is_ended())?.broker.lock().upgrade()
+        self.broker_of(Group::FIRST)
+    }
+
+    /// The same for any group.
+    pub fn broker_of(&self, group: Group) -> Option<Arc<BrokerParts>> {
+        let life = self.life.as_ref().filter(|life| !life.process.is_ended())?;
+        life.brokers.lock().get(usize::from(group.0))?.upgrade()
     }
 
     /// Asks the process to stop, as SIGTERM does.

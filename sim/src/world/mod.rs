@@ -3,10 +3,12 @@
 //! The servers are the product, unchanged. Everything runs on one thread and on simulated time, and depends only on the seed.
 
 mod cluster;
+mod group;
 mod machine;
 mod process_disk;
 mod program;
 
-pub use cluster::{BEGIN_MS, COMMIT_LOG, Cluster, Shape};
+pub use cluster::{BEGIN_MS, Cluster, Shape};
+pub use group::Group;
 pub use machine::{Machine, address, is_own_end};
-pub use program::Program;
+pub use program::{Keys, Program};

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use broker::{Broker, BrokerParts, Start};
 use daemon::{Properties, Shutdown};
 use disk::Disk;
+use futures_util::future::{join_all, try_join_all};
 use namesrv::NameServer;
 use net::Network;
 use parking_lot::Mutex;
@@ -15,9 +16,12 @@ use runtime::Runtime;
 pub enum Program {
     /// A name server.
     NameServer,
-    /// A broker with these keys.
-    Broker(Vec<(&'static str, String)>),
+    /// One process with a broker for each of these configurations.
+    Brokers(Vec<Keys>),
 }
+
+/// The configuration of a broker.
+pub type Keys = Vec<(&'static str, String)>;
 
 /// What a server gets from its machine.
 pub(super) struct Place {
@@ -25,8 +29,8 @@ pub(super) struct Place {
     pub(super) runtime: Runtime,
     pub(super) network: Network,
     pub(super) shutdown: Shutdown,
-    /// The place where the simulation finds the running broker.
-    pub(super) broker: Arc<Mutex<Weak<BrokerParts>>>,
+    /// The place where the simulation finds the running brokers.
+    pub(super) brokers: Arc<Mutex<Vec<Weak<BrokerParts>>>>,
 }
 
 impl Program {
@@ -34,7 +38,7 @@ impl Program {
     pub(super) async fn run(self, place: Place) -> Result<(), String> {
         match self {
             Self::NameServer => serve_names(place).await.map_err(|error| error.to_string()),
-            Self::Broker(keys) => serve_messages(&keys, place).await.map_err(|error| error.to_string()),
+            Self::Brokers(all) => serve_messages(&all, place).await.map_err(|error| error.to_string()),
         }
     }
 }
@@ -47,13 +51,19 @@ async fn serve_names(place: Place) -> Result<(), namesrv::NamesrvError> {
     Ok(())
 }
 
-async fn serve_messages(keys: &[(&'static str, String)], place: Place) -> Result<(), broker::BrokerError> {
-    let Place { disk, runtime, network, shutdown, broker } = place;
-    let mut properties = Properties::new();
-    keys.iter().for_each(|(key, value)| properties.insert(*key, value.as_str()));
-    let (config, _) = broker::Config::parse(&properties)?;
-    let running = Broker::start(Start { disk, runtime, network, ..Start::new(config) }).await?;
-    *broker.lock() = Arc::downgrade(running.parts());
+/// Starts and stops the brokers side by side, as `mqbroker` does.
+async fn serve_messages(all: &[Keys], place: Place) -> Result<(), broker::BrokerError> {
+    let Place { disk, runtime, network, shutdown, brokers } = place;
+    let mut starts = Vec::new();
+    for keys in all {
+        let mut properties = Properties::new();
+        keys.iter().for_each(|(key, value)| properties.insert(*key, value.as_str()));
+        let (config, _) = broker::Config::parse(&properties)?;
+        let (disk, runtime, network) = (Arc::clone(&disk), runtime.clone(), network.clone());
+        starts.push(Broker::start(Start { disk, runtime, network, ..Start::new(config) }));
+    }
+    let running = try_join_all(starts).await?;
+    *brokers.lock() = running.iter().map(|broker| Arc::downgrade(broker.parts())).collect();
     shutdown.requested().await;
-    running.stop().await
+    join_all(running.into_iter().map(Broker::stop)).await.into_iter().collect()
 }
