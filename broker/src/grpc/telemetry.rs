@@ -72,7 +72,7 @@ impl Telemetry {
         if self.is_sent_away {
             return None;
         }
-        loop {
+        let settings = loop {
             let again = async {
                 match &mut self.again {
                     Some(again) => again.due.as_mut().await,
@@ -84,7 +84,7 @@ impl Telemetry {
                 said = self.said.next() => {
                     let said = said?.ok()?;
                     match said.command {
-                        Some(Command::Settings(settings)) => return Some(Box::pin(self.settle(settings)).await),
+                        Some(Command::Settings(settings)) => break Box::new(settings),
                         Some(Command::ThreadStackTrace(trace)) => {
                             self.client.asked.stack_trace(&trace.nonce, trace.thread_stack_trace);
                         }
@@ -106,7 +106,9 @@ impl Telemetry {
                     return Some(Ok(answer(settings)));
                 }
             }
-        }
+        };
+        // Without the boxes the future of every waiting stream would be larger.
+        Some(Box::pin(self.settle(*settings)).await)
     }
 
     async fn settle(&mut self, settings: Settings) -> Result<TelemetryCommand, String> {
