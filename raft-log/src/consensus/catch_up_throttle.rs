@@ -119,7 +119,8 @@ mod tests {
         for (has_commits, rate) in [(true, RATE_MAX), (false, RATE_MIN)] {
             for growth in [1, 100_000, 1_000_000] {
                 let shrunk = sent_in_a_second(growth, has_commits).saturating_sub(growth * 1000);
-                let slack = rate / 50 + growth * 12;
+                // At the lowest rate a request waits for eleven ticks, whose growth may be sent in the next second.
+                let slack = if has_commits { rate.div_ceil(100) } else { rate / 50 + growth * 12 };
                 assert!(shrunk.abs_diff(rate) < slack, "{shrunk} bytes beside a growth of {growth}");
             }
         }
@@ -132,7 +133,8 @@ mod tests {
         let at_once = Turn::Now { bytes_max: REQUEST_BYTES_MAX };
         assert_eq!(next(1 << 40, 1 << 30, start), at_once, "nothing grew yet");
         assert_eq!(next(1 << 40, 1 << 30, start + TICK), at_once);
-        assert!(matches!(next((1 << 40) + 1, 1 << 30, start + TICK), Turn::InBulk { .. }));
+        let bulk = next((1 << 40) + 1, 1 << 30, start + TICK);
+        assert_eq!(bulk, Turn::InBulk { from: start + TICK, bytes_max: BULK_BYTES_MAX });
         assert_eq!(next((1 << 40) + 2, 1000, start + TICK), at_once, "the rest is everyday traffic");
         assert_eq!(next((1 << 40) + 2, 1 << 30, start + TICK * 2 + QUIET), at_once);
     }
