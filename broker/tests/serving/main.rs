@@ -14,6 +14,7 @@ mod good_requests;
 mod group;
 mod group_admin;
 mod group_version;
+mod grpc;
 mod losses;
 mod members;
 mod names;

@@ -1,5 +1,6 @@
 //! The fuzz targets of this crate, on their seeds and on generated input.
 
+#[path = "transport/support/mod.rs"]
 mod support;
 
 use std::path::Path;

@@ -7,6 +7,7 @@ mod forming;
 mod group;
 mod joining;
 mod links;
+mod simulation;
 mod stale;
 
 use std::collections::BTreeSet;

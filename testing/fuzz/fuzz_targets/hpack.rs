@@ -1,7 +1,7 @@
 //! Any block of headers to the server for gRPC.
 #![no_main]
 
-#[path = "../../../crates/grpc/tests/support/mod.rs"]
+#[path = "../../../crates/grpc/tests/transport/support/mod.rs"]
 mod support;
 
 use libfuzzer_sys::fuzz_target;

@@ -1,7 +1,7 @@
 //! Requests of gRPC with many entries stay within the memory budget.
 #![no_main]
 
-#[path = "../../../crates/grpc/tests/support/mod.rs"]
+#[path = "../../../crates/grpc/tests/transport/support/mod.rs"]
 mod support;
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-"""Records the answers of RocketMQ's proxy to a list of calls: record.py HOST:PORT > broker/tests/grpc/recorded.txt
+"""Records the answers of RocketMQ's proxy to a list of calls: record.py HOST:PORT > broker/tests/serving/grpc/recorded.txt
 
 The proxy is one of version 5.5.0 in local mode, with `recallMessageEnable=true` and a new store. The group `consumers` must exist, and the
 topics Normal, Fifo, Delay and Deals, each with one queue and the attribute `message.type` NORMAL, FIFO, DELAY and TRANSACTION."""

@@ -69,12 +69,12 @@ pub(super) const TESTED: &[(&str, &str)] = &[
     ("empty-log-begins-late", "-p raft-log --lib an_empty_log_makes_no_room"),
     ("copy-refused", "-p raft-log --test cluster a_member_that_has_copied_a_store_says_so_again"),
     ("repair-unguided", "-p raft-log --test cluster a_replica_starts_although_its_oldest_entries"),
-    ("directory-means-group", "-p sim --test failover an_empty_raft_directory"),
-    ("append-twice", "-p sim --test failover a_follower_does_not_repeat_a_send"),
-    ("unanswered-forgotten", "-p sim --test repeated_sends no_message_is_stored_twice"),
-    ("election-unasked", "-p sim --test failover"),
-    ("deletion-before-entry", "-p sim --test derived_state deletion"),
-    ("founder-forgotten", "-p sim --test failover empty_replicas_that_have_met_the_founder"),
+    ("directory-means-group", "-p sim --test clusters an_empty_raft_directory"),
+    ("append-twice", "-p sim --test clusters a_follower_does_not_repeat_a_send"),
+    ("unanswered-forgotten", "-p sim --test clusters no_message_is_stored_twice"),
+    ("election-unasked", "-p sim --test clusters failover::"),
+    ("deletion-before-entry", "-p sim --test clusters power_cut_during_its_deletion"),
+    ("founder-forgotten", "-p sim --test clusters empty_replicas_that_have_met_the_founder"),
 ];
 
 /// All that seeds must find.

@@ -1,0 +1,506 @@
+//! Several broker names: every endpoint serves all of them, in its own process and in others.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{Credentials, SigningKey};
+use broker::{Broker, Config, Proxy};
+use daemon::Properties;
+use data_encoding::{BASE64, HEXUPPER};
+use disk::MemDisk;
+use grpc::messages::telemetry_command::Command;
+use grpc::messages::*;
+use namesrv::NameServer;
+use protocol::body::{Body, SessionCredentials, UserInfo};
+use protocol::json::Json;
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use remoting::{Connection, Handler, RemotingClient, Server, ServerConfig};
+use tokio::time::Instant;
+
+use super::sending::{end, half};
+use super::support::{Caller, Duration_, GROUP, Received, World, bodies, code, message, pass};
+use super::telemetry::{converse, next};
+
+const NAME_SERVER: u8 = 9;
+pub const PROXY: u8 = 8;
+const NAMESRV: (&str, &str) = ("namesrvAddr", "10.0.0.9:9876");
+const NAMES: [&str; 3] = ["broker-a", "broker-b", "broker-c"];
+const INNER: (&str, &str) =
+    ("innerClientAuthenticationCredentials", r#"{"accessKey":"inner","secretKey":"secret-2"}"#);
+
+fn name_server(world: &World) -> NameServer {
+    let disk = Arc::new(MemDisk::with_clock(Arc::clone(world.runtime.clock())));
+    NameServer::start(namesrv::Config::default(), &world.runtime, &world.host(NAME_SERVER), disk).unwrap()
+}
+
+pub fn proxy(world: &World, more: &[(&str, &str)]) -> Proxy {
+    let (config, _) = Config::parse(&Properties::from_iter(more.iter().copied().chain([NAMESRV]))).unwrap();
+    Proxy::start(config, world.runtime.clone(), &world.host(PROXY)).unwrap()
+}
+
+/// A name server, and a master on each of the hosts 1 to `count`, with two queues of this topic.
+pub async fn cluster(world: &World, count: u8, topic: &str, kind: &str) -> (NameServer, Vec<Broker>) {
+    let (names, mut brokers) = (name_server(world), Vec::new());
+    for (number, name) in (1..=count).zip(NAMES) {
+        brokers.push(world.start(number, &[NAMESRV, ("brokerName", name)]).await);
+        world.create_topic(number, topic, kind, 2).await;
+    }
+    (names, brokers)
+}
+
+fn stored(broker: &Broker, topic: &str) -> [u64; 2] {
+    [0, 1].map(|queue| broker.parts().store.max_offset(topic, queue))
+}
+
+/// Receives as a client whose route has only `broker-a`.
+async fn receive_up_to(client: &Caller, topic: &str, count: i32) -> (Code, Vec<Received>) {
+    let change = |request: &mut ReceiveMessageRequest| {
+        let broker = grpc::messages::Broker { name: NAMES[0].to_owned(), ..Default::default() };
+        request.message_queue.as_mut().unwrap().broker = Some(broker);
+        request.batch_size = count;
+    };
+    client.receive_with(topic, Some(600_000), change).await
+}
+
+async fn receive_all(client: &Caller, topic: &str) -> Vec<Received> {
+    let mut all = Vec::new();
+    loop {
+        match receive_up_to(client, topic, 32).await {
+            (Code::Ok, received) => all.extend(received),
+            (Code::MessageNotFound, _) => return all,
+            (other, _) => panic!("{other:?}"),
+        }
+    }
+}
+
+async fn route(client: &Caller, topic: &str) -> (Status, Vec<(String, i32)>) {
+    let request = QueryRouteRequest { topic: Some(Resource::named(topic)), endpoints: None };
+    let route: QueryRouteResponse = client.call("QueryRoute", &request).await;
+    let queues = route.message_queues.into_iter().map(|queue| (queue.broker.unwrap().name, queue.id));
+    (route.status.unwrap(), queues.collect())
+}
+
+fn of_group(group: usize, body: &str) -> Message {
+    message("F", &format!("{body}-{group}"), |system| system.message_group = Some(format!("group-{group}")))
+}
+
+async fn commit(client: &Caller, request: &EndTransactionRequest) -> Code {
+    code(&client.call::<EndTransactionResponse>("EndTransaction", request).await.status)
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_endpoint_and_the_proxy_serve_all_broker_names() {
+    let world = World::new();
+    let (_names, brokers) = cluster(&world, 3, "T", "NORMAL").await;
+    world.create_topic(3, "Elsewhere", "NORMAL", 1).await;
+    let _proxy = proxy(&world, &[]);
+    for (round, endpoint) in (1..).zip([1, 2, PROXY]) {
+        let client = world.client(endpoint, "c").await;
+        let all: Vec<_> = NAMES.iter().flat_map(|name| [0, 1].map(|id| (name.to_string(), id))).collect();
+        assert_eq!(route(&client, "T").await.1, all);
+        for number in 0..6 {
+            client.send(message("T", &format!("{endpoint}-{number}"), |_| {})).await;
+        }
+        assert!(brokers.iter().all(|broker| stored(broker, "T") == [round; 2]), "through {endpoint}");
+        let received = receive_all(&client, "T").await;
+        assert_eq!(received.len(), 6);
+        // This endpoint has not seen the topic before.
+        let other = world.client(3, "c").await;
+        for one in &received {
+            assert_eq!(other.ack("T", one).await, Code::Ok);
+        }
+        client.send(message("Elsewhere", &endpoint.to_string(), |_| {})).await;
+        assert_eq!(receive_all(&client, "Elsewhere").await.len(), 1);
+    }
+    pass(700).await;
+    assert_eq!(receive_all(&world.client(PROXY, "c").await, "T").await.len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_brokers_of_one_process_share_their_port_without_a_name_server() {
+    let world = World::new();
+    let start = |name, port, root| {
+        world.start_of(1, &[("brokerName", name), ("listenPort", port), ("storePathRootDir", root)])
+    };
+    let mut brokers = Broker::start_all(vec![start(NAMES[1], "10911", "/b"), start(NAMES[0], "10921", "/a")])
+        .await
+        .unwrap();
+    assert!(brokers.iter().all(|broker| broker.grpc_addr().is_some_and(|address| address.port() == 8081)));
+    let client = world.client(1, "c").await;
+    // Every broker has the topic of its cluster.
+    let names = async || {
+        route(&client, "DefaultCluster").await.1.into_iter().map(|(name, _)| name).collect::<BTreeSet<_>>()
+    };
+    assert_eq!(Vec::from_iter(names().await), NAMES[..2]);
+    brokers.remove(0).stop().await.unwrap();
+    for number in 0..40 {
+        client.send(message("DefaultCluster", &number.to_string(), |_| {})).await;
+    }
+    assert_eq!(receive_all(&client, "DefaultCluster").await.len(), 40);
+    brokers.remove(0).stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broker_serves_its_own_topics_while_the_name_servers_are_down() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 2, "T", "NORMAL").await;
+    let client = world.client(1, "c").await;
+    assert_eq!(route(&client, "T").await.1.len(), 4);
+    world.kill(NAME_SERVER);
+    world.create_topic(1, "New", "NORMAL", 1).await;
+    client.send(message("New", "new", |_| {})).await;
+    pass(60).await;
+    assert_eq!(route(&client, "T").await.1.len(), 4);
+    assert_eq!(bodies(&receive_all(&client, "New").await), ["new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handle_is_not_called_invalid_because_the_name_servers_are_down() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 1, "T", "NORMAL").await;
+    let client = world.client(1, "c").await;
+    client.send(message("T", "held", |_| {})).await;
+    let received = receive_all(&client, "T").await;
+    world.kill(NAME_SERVER);
+    let _proxy = proxy(&world, &[]);
+    assert_eq!(world.client(PROXY, "c").await.ack("T", &received[0]).await, Code::InternalServerError);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_that_is_first_used_while_the_name_servers_are_down_has_all_known_broker_names() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 2, "F", "FIFO").await;
+    let client = world.client(1, "p").await;
+    assert_eq!(client.heartbeat(ClientType::Producer).await, Code::Ok);
+    world.kill(NAME_SERVER);
+    assert_eq!(route(&client, "F").await.1.len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_ordered_delivery_returns_when_another_broker_name_answers_the_repeated_receive() {
+    // One attempt id begins at each broker name.
+    for attempt in ["0", "1"] {
+        let world = World::new();
+        let (_names, _brokers) = cluster(&world, 2, "F", "FIFO").await;
+        for number in 1..=2 {
+            world.create_group(number, |group| group.consume_message_orderly = true).await;
+        }
+        let client = world.client(1, "c").await;
+        let receive = async |attempt: &str| {
+            let change = |request: &mut ReceiveMessageRequest| {
+                let broker = grpc::messages::Broker { name: NAMES[0].to_owned(), ..Default::default() };
+                request.message_queue.as_mut().unwrap().broker = Some(broker);
+                request.attempt_id = Some(attempt.to_owned());
+            };
+            client.receive_with("F", None, change).await.1
+        };
+        // Group 4 has a queue of broker-b, and group 2 one of broker-a.
+        client.send(of_group(4, "lost")).await;
+        assert_eq!(bodies(&receive(attempt).await), ["lost-4"]);
+        client.send(of_group(2, "new")).await;
+        let (repeated, next) = (receive(attempt).await, receive("next").await);
+        let mut all = [bodies(&repeated), bodies(&next)].concat();
+        all.sort_unstable();
+        assert_eq!(all, ["lost-4", "new-2"], "attempt {attempt}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_group_stays_on_its_queue_while_its_broker_is_down_and_other_sends_avoid_it() {
+    // Guava 32.0.1: `Hashing.consistentHash(("group-" + n).hashCode(), 6)`.
+    const QUEUES: [usize; 12] = [1, 1, 0, 4, 2, 1, 3, 5, 0, 0, 5, 0];
+    let world = World::new();
+    let (_names, brokers) = cluster(&world, 3, "F", "MIXED").await;
+    let client = world.client(1, "p").await;
+    let counts = || brokers.iter().flat_map(|broker| stored(broker, "F")).collect::<Vec<_>>();
+    let mut expected = vec![0; 6];
+    for (group, queue) in QUEUES.into_iter().enumerate() {
+        client.send(of_group(group, "before")).await;
+        expected[queue] += 1;
+        assert_eq!(counts(), expected, "group {group}");
+    }
+    world.kill(2);
+    // The name server has dropped it by then.
+    pass(180).await;
+    for (group, queue) in QUEUES.into_iter().enumerate() {
+        let is_up = queue / 2 != 1;
+        assert_eq!(code(&client.try_send(of_group(group, "during")).await.status) == Code::Ok, is_up);
+        expected[queue] += u64::from(is_up);
+        assert_eq!(counts(), expected, "group {group}");
+    }
+    for number in 0..12 {
+        client.send(message("F", &number.to_string(), |_| {})).await;
+    }
+    assert_eq!(receive_all(&client, "F").await.len(), 12 + 10 + 12 - 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_that_is_deleted_on_one_broker_leaves_its_route() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 2, "F", "FIFO").await;
+    let client = world.client(1, "p").await;
+    assert_eq!(route(&client, "F").await.1.len(), 4);
+    world
+        .remoting(2, RemotingCommand::request(RequestCode::DeleteTopicInBroker).with_ext("topic", "F"))
+        .await
+        .unwrap();
+    pass(1).await;
+    assert_eq!(route(&client, "F").await.1.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receive_wakes_for_any_broker_name_starves_none_and_takes_only_what_it_delivers() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 3, "F", "FIFO").await;
+    let (producer, consumer) = (world.client(2, "p").await, world.client(1, "c").await);
+    // These groups are on broker-a, broker-b and broker-c.
+    let groups = [0, 4, 3];
+    for group in groups {
+        let send = async {
+            pass(2).await;
+            producer.send(of_group(group, "wakes")).await;
+            Instant::now()
+        };
+        let (sent_at, (_, received)) = tokio::join!(send, receive_up_to(&consumer, "F", 32));
+        assert_eq!(bodies(&received), [format!("wakes-{group}")]);
+        assert!(sent_at.elapsed() < Duration::from_millis(50), "{:?}", sent_at.elapsed());
+    }
+    let send = async {
+        pass(1).await;
+        let messages = groups.map(|group| of_group(group, "together")).into();
+        producer.call::<SendMessageResponse>("SendMessage", &SendMessageRequest { messages }).await
+    };
+    let (_, (_, mut received)) = tokio::join!(send, receive_up_to(&consumer, "F", 32));
+    received.extend(receive_all(&consumer, "F").await);
+    assert_eq!(received.iter().map(|one| one.attempt).collect::<Vec<_>>(), [1, 1, 1]);
+
+    for number in 0..20 {
+        producer.send(of_group(groups[0], &format!("backlog{number}"))).await;
+    }
+    producer.send(of_group(groups[2], "lone")).await;
+    let mut received = Vec::new();
+    for _ in NAMES {
+        received.extend(receive_up_to(&consumer, "F", 1).await.1);
+    }
+    assert!(bodies(&received).contains(&"lone-3"), "{:?}", bodies(&received));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_receive_takes_nothing_from_another_process() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 1, "T", "NORMAL").await;
+    let _proxy = proxy(&world, &[]);
+    let client = world.client(PROXY, "c").await;
+    assert!(tokio::time::timeout(Duration::from_secs(1), receive_up_to(&client, "T", 1)).await.is_err());
+    pass(1).await;
+    client.send(message("T", "later", |_| {})).await;
+    assert_eq!(receive_all(&client, "T").await.iter().map(|one| one.attempt).collect::<Vec<_>>(), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handle_acknowledges_only_its_own_message_on_its_own_broker() {
+    let world = World::new();
+    // Without a name server, each endpoint knows its own broker alone.
+    let mut parts = Vec::new();
+    for (number, name) in (1..).zip(&NAMES[..2]) {
+        let broker = world.start(number, &[("brokerName", name)]).await;
+        world.create_topic(number, "T", "NORMAL", 1).await;
+        parts.push((broker, world.client(number, "c").await));
+    }
+    let (a, b) = (&parts[0].1, &parts[1].1);
+    assert_eq!(b.receive("T", 10_000).await.len(), 0);
+    for body in ["one", "two"] {
+        a.send(message("T", body, |_| {})).await;
+        b.send(message("T", body, |_| {})).await;
+    }
+    let of_a = a.receive("T", 10_000).await;
+    assert_eq!(b.ack("T", &of_a[0]).await, Code::InvalidReceiptHandle);
+    assert_eq!(bodies(&b.receive("T", 10_000).await), ["one", "two"]);
+    let parts_of = |one: &Received| {
+        one.handle.rsplit_once(' ').map(|(rest, position)| (rest.to_owned(), position.to_owned()))
+    };
+    let handle = format!("{} {}", parts_of(&of_a[0]).unwrap().0, parts_of(&of_a[1]).unwrap().1);
+    assert_eq!(a.ack("T", &Received { handle, ..of_a[0].clone() }).await, Code::InvalidReceiptHandle);
+    pass(11).await;
+    let again = a.receive("T", 10_000).await;
+    assert_eq!(bodies(&again), ["one", "two"]);
+    // Release c836270 began a handle with the queue offset.
+    let handle = format!("0 {}", again[0].handle.split_once(' ').unwrap().1);
+    assert_eq!(a.ack("T", &Received { handle, ..again[0].clone() }).await, Code::Ok);
+    pass(11).await;
+    assert_eq!(bodies(&a.receive("T", 10_000).await), ["two"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_id_with_or_without_its_broker_ends_only_its_own_transaction() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 2, "Deals", "TRANSACTION").await;
+    let (a, b) = (world.client(1, "p").await, world.client(2, "p").await);
+    let (of_a, of_b) = (half(&a, "of-a").await, half(&b, "of-b").await);
+    assert_eq!(of_a.transaction_id[..32], of_b.transaction_id[..32], "both lie at the same position");
+    let request = end(&of_a, TransactionResolution::Commit);
+    let earlier_form =
+        EndTransactionRequest { transaction_id: of_a.transaction_id[..32].to_owned(), ..request.clone() };
+    for request in [&request, &earlier_form] {
+        let wrong = EndTransactionRequest { message_id: "id-lost".to_owned(), ..request.clone() };
+        assert_eq!(commit(&b, &wrong).await, Code::InvalidTransactionId);
+    }
+    let moved = request.transaction_id.replace(NAMES[0], NAMES[1]);
+    assert_eq!(
+        commit(&b, &EndTransactionRequest { transaction_id: moved, ..request.clone() }).await,
+        Code::InvalidTransactionId
+    );
+    assert_eq!(receive_all(&b, "Deals").await.len(), 0);
+    assert_eq!((commit(&b, &earlier_form).await, commit(&b, &request).await), (Code::Ok, Code::Ok));
+    assert_eq!(bodies(&receive_all(&b, "Deals").await), ["of-a"]);
+    let rollback = EndTransactionRequest {
+        transaction_id: earlier_form.transaction_id,
+        ..end(&of_b, TransactionResolution::Rollback)
+    };
+    assert_eq!(commit(&a, &rollback).await, Code::Ok);
+    assert_eq!(commit(&a, &end(&of_b, TransactionResolution::Commit)).await, Code::InvalidTransactionId);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_check_reaches_its_producer_through_the_proxy() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 2, "Deals", "TRANSACTION").await;
+    let _proxy = proxy(&world, &[("enableTopicMessageTypeCheck", "false")]);
+    let client = world.client(PROXY, "p").await;
+    let mut stream = converse(&client, settings::PubSub::Publishing(Publishing::default())).await;
+    let Command::Settings(Settings { pub_sub: Some(settings::PubSub::Publishing(publishing)), .. }) =
+        next(&mut stream).await
+    else {
+        panic!("settings come first")
+    };
+    assert!(!publishing.validate_message_type);
+    let mut open = BTreeSet::new();
+    for body in ["1", "2", "3", "4"] {
+        open.insert(half(&client, body).await.transaction_id);
+    }
+    assert!(NAMES[..2].iter().all(|name| open.iter().any(|id| id.contains(name))), "{open:?}");
+    while !open.is_empty() {
+        if let Command::RecoverOrphanedTransactionCommand(check) = next(&mut stream).await {
+            assert!(open.remove(&check.transaction_id), "{}", check.transaction_id);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_endpoint_of_a_slave_uses_the_master_and_reads_its_own_copy_without_it() {
+    let world = World::new();
+    let (_names, _master) = cluster(&world, 1, "T", "NORMAL").await;
+    let _slave = world.start(2, &[NAMESRV, ("brokerRole", "SLAVE"), ("brokerId", "1")]).await;
+    let client = world.client(2, "c").await;
+    client.send(message("T", "hello", |_| {})).await;
+    let received = receive_all(&client, "T").await;
+    assert_eq!((bodies(&received), client.ack("T", &received[0]).await), (vec!["hello"], Code::Ok));
+    pass(60).await;
+    world.kill(1);
+    pass(10).await;
+    assert_ne!(code(&client.try_send(message("T", "refused", |_| {})).await.status), Code::Ok);
+    let request = PullMessageRequest {
+        group: Some(Resource::named(GROUP)),
+        message_queue: Some(MessageQueue { topic: Some(Resource::named("T")), ..MessageQueue::default() }),
+        batch_size: 1,
+        long_polling_timeout: Some(Duration_::from_ms(0)),
+        ..PullMessageRequest::default()
+    };
+    let pieces: Vec<PullMessageResponse> =
+        client.0.ask("PullMessage", &request).await.unwrap().all().await.unwrap();
+    assert!(matches!(pieces[1].content, Some(pull_message_response::Content::Message(_))), "{pieces:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_proxy_follows_the_leader_of_a_raft_group() {
+    let world = World::new();
+    let _names = name_server(&world);
+    let (leader, _replicas) = world.group(&[NAMESRV]).await;
+    world.create_topic(leader, "T", "NORMAL", 2).await;
+    let _proxy = proxy(&world, &[]);
+    let client = world.client(PROXY, "c").await;
+    assert_eq!(route(&client, "T").await.1.len(), 2, "the second name for producers is no broker");
+    client.send(message("T", "before", |_| {})).await;
+    world.kill(leader);
+    pass(8).await;
+    client.send(message("T", "after", |_| {})).await;
+    assert_eq!(bodies(&receive_all(&client, "T").await), ["after", "before"]);
+}
+
+/// Knows no request of ours, as RocketMQ's broker.
+struct ForeignBroker;
+
+impl Handler for ForeignBroker {
+    fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
+        for request in requests.drain(..) {
+            connection
+                .send(RemotingCommand::response(ResponseCode::RequestCodeNotSupported).answers(&request));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_route_with_a_java_broker_is_refused_with_the_reason() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 1, "T", "NORMAL").await;
+    // This broker registers the foreign one's address.
+    let _registrar = world.start(2, &[NAMESRV, ("brokerName", "java"), ("brokerIP1", "10.0.0.3")]).await;
+    let config = ServerConfig::new("0.0.0.0:10911".parse().unwrap());
+    let _foreign = Server::bind(config, &world.host(3), Arc::new(ForeignBroker)).unwrap();
+    world.create_topic(2, "T", "NORMAL", 2).await;
+    let client = world.client(1, "c").await;
+    let (status, queues) = route(&client, "T").await;
+    assert!(
+        queues.is_empty() && status.message.contains("10.0.0.3:10911 is not a Trireme broker"),
+        "{status:?}"
+    );
+    assert_eq!(receive_up_to(&client, "T", 1).await.0, Code::Unsupported);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_brokers_check_the_users_of_a_proxy_that_knows_their_secret() {
+    let world = World::new();
+    let _names = name_server(&world);
+    let closed = ("authenticationEnabled", "true");
+    let _broker = world.start(1, &[NAMESRV, INNER, closed, ("authorizationEnabled", "true")]).await;
+    let credentials = Some(Credentials::from(&SessionCredentials::from_json(INNER.1.as_bytes()).unwrap()));
+    let config = remoting::ClientConfig { credentials, ..Default::default() };
+    let admin = RemotingClient::new(config, world.host(20), Arc::new(remoting::NoRequests));
+    let user = UserInfo {
+        username: "guest".to_owned(),
+        password: Some(protocol::Secret::new("secret-3")),
+        ..UserInfo::default()
+    };
+    let create = RemotingCommand::request(RequestCode::AuthCreateUser)
+        .with_ext("username", "guest")
+        .with_body(user.encode());
+    assert_eq!(admin.call("10.0.0.1:10911", create, Duration::from_secs(3)).await.unwrap().code, 0);
+    let send = async |user: &str, password: &str| {
+        const TIME: &str = "20260101T000000Z";
+        let mac = BASE64.decode(SigningKey::new(password).sign_bytes(TIME.as_bytes()).as_bytes()).unwrap();
+        let header = format!(
+            "MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, Signature={}",
+            HEXUPPER.encode(&mac)
+        );
+        let client = world
+            .client(PROXY, user)
+            .await
+            .0
+            .with_header("authorization", &header)
+            .with_header("x-mq-date-time", TIME);
+        Caller(client).try_send(message("DefaultCluster", "x", |_| {})).await.status.unwrap()
+    };
+    let trusted = proxy(&world, &[INNER, closed]);
+    assert_eq!(send("inner", "secret-2").await.code, Code::Ok as i32);
+    assert_eq!(send("inner", "wrong").await.code, Code::Unauthorized as i32);
+    let forbidden = send("guest", "secret-3").await;
+    assert!(
+        forbidden.code == Code::Forbidden as i32 && forbidden.message.contains("from 10.0.0.20"),
+        "{forbidden:?}"
+    );
+    trusted.stop().await;
+    let _untrusted = proxy(&world, &[]);
+    let refused = send("inner", "secret-2").await;
+    assert!(refused.message.contains("innerClientAuthenticationCredentials"), "{refused:?}");
+}

@@ -1,0 +1,237 @@
+//! Consumers.
+
+use grpc::messages::*;
+
+use super::support::{Duration_, GROUP, World, bodies, code, message, pass};
+
+const TOPIC: &str = "T";
+
+#[tokio::test(start_paused = true)]
+async fn a_message_comes_again_when_its_time_is_over_and_only_the_last_handle_counts() {
+    let world = World::new();
+    let broker = world.start(1, &[]).await;
+    world.create_topic(1, TOPIC, "NORMAL", 2).await;
+    let client = world.client(1, "c").await;
+    for body in ["one", "two"] {
+        client.send(message(TOPIC, body, |_| {})).await;
+    }
+    let first = client.receive(TOPIC, 10_000).await;
+    assert_eq!(bodies(&first), ["one", "two"]);
+    let (code, nothing) = client.receive_with(TOPIC, Some(10_000), |_| {}).await;
+    assert_eq!((code, nothing.len()), (Code::MessageNotFound, 0));
+    let (kept, hidden) = (&first[0], &first[1]);
+    assert_eq!((client.ack(TOPIC, kept).await, client.ack(TOPIC, kept).await), (Code::Ok, Code::Ok));
+    assert_eq!(client.hide(TOPIC, hidden, 60_000).await, Code::Ok);
+    pass(50).await;
+    assert_eq!(client.receive(TOPIC, 10_000).await.len(), 0);
+    let again = loop {
+        let again = client.receive(TOPIC, 10_000).await;
+        if !again.is_empty() {
+            break again;
+        }
+    };
+    assert_eq!((again[0].body.as_str(), again[0].attempt), (hidden.body.as_str(), 2));
+    assert_eq!(client.ack(TOPIC, hidden).await, Code::InvalidReceiptHandle);
+    assert_eq!(client.ack(TOPIC, &again[0]).await, Code::Ok);
+    let garbage = super::support::Received { handle: "garbage".to_owned(), ..again[0].clone() };
+    assert_eq!(client.ack(TOPIC, &garbage).await, Code::InvalidReceiptHandle);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handle_ends_with_its_invisible_time_although_no_consumer_has_got_the_message_since() {
+    for is_ordered in [false, true] {
+        let world = World::new();
+        let broker = world.start(1, &[]).await;
+        world.create_topic(1, TOPIC, "NORMAL", 2).await;
+        world.create_group(1, |group| group.consume_message_orderly = is_ordered).await;
+        let client = world.client(1, "c").await;
+        for body in ["late", "longer"] {
+            client.send(message(TOPIC, body, |_| {})).await;
+        }
+        let mut first = client.receive(TOPIC, 10_000).await;
+        first.sort_by(|one, other| one.body.cmp(&other.body));
+        assert_eq!(client.hide(TOPIC, &first[1], 60_000).await, Code::Ok);
+        pass(11).await;
+        assert_eq!(client.ack(TOPIC, &first[0]).await, Code::InvalidReceiptHandle);
+        assert_eq!(client.hide(TOPIC, &first[0], 60_000).await, Code::InvalidReceiptHandle);
+        assert_eq!(client.ack(TOPIC, &first[1]).await, Code::Ok);
+        assert_eq!(bodies(&client.receive(TOPIC, 10_000).await), ["late"]);
+        broker.stop().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tags_are_compared_by_their_text() {
+    let world = World::new();
+    let broker = world.start(1, &[]).await;
+    world.create_topic(1, TOPIC, "NORMAL", 1).await;
+    let client = world.client(1, "c").await;
+    // Java's hash of both is 2112.
+    for tag in ["Aa", "BB", "Aa", "C"] {
+        client.send(message(TOPIC, tag, |system| system.tag = Some(tag.to_owned()))).await;
+    }
+    let filter = |kind: FilterType, expression: &str| {
+        let filter = FilterExpression { r#type: kind as i32, expression: expression.to_owned() };
+        move |request: &mut ReceiveMessageRequest| request.filter_expression = Some(filter)
+    };
+    let (_, received) = client.receive_with(TOPIC, Some(10_000), filter(FilterType::Tag, "BB || D")).await;
+    assert_eq!(bodies(&received), ["BB"]);
+    let wrong = client.receive_with(TOPIC, Some(10_000), filter(FilterType::Sql, "a = = 1")).await;
+    assert_eq!(wrong.0, Code::IllegalFilterExpression);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_push_consumer_keeps_its_messages_for_as_long_as_it_lives() {
+    let world = World::new();
+    let broker = world.start(1, &[]).await;
+    world.create_topic(1, TOPIC, "NORMAL", 1).await;
+    let (slow, other) = (world.client(1, "slow").await, world.client(1, "other").await);
+    for body in ["one", "two"] {
+        slow.send(message(TOPIC, body, |_| {})).await;
+    }
+    let (_, held) = slow.receive_with(TOPIC, None, |_| {}).await;
+    assert_eq!(held.len(), 2);
+    // Five minutes, with a heartbeat now and then.
+    for _ in 0..12 {
+        assert_eq!(slow.heartbeat(ClientType::PushConsumer).await, Code::Ok);
+        pass(25).await;
+        assert_eq!(other.receive(TOPIC, 10_000).await.len(), 0);
+    }
+    assert_eq!(slow.ack(TOPIC, &held[0]).await, Code::Ok);
+    let leaves = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
+    let left: NotifyClientTerminationResponse = slow.call("NotifyClientTermination", &leaves).await;
+    assert_eq!(code(&left.status), Code::Ok);
+    let (_, given_back) = other.receive_with(TOPIC, None, |_| {}).await;
+    assert_eq!(bodies(&given_back), [held[1].body.as_str()]);
+    // This one falls silent.
+    drop(other);
+    pass(200).await;
+    let next = world.client(1, "next").await;
+    assert_eq!(bodies(&next.receive(TOPIC, 10_000).await), [held[1].body.as_str()]);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ordered_group_gets_one_delivery_of_a_queue_at_a_time() {
+    let world = World::new();
+    let broker = world.start(1, &[]).await;
+    world.create_topic(1, TOPIC, "FIFO", 1).await;
+    world.create_group(1, |group| group.consume_message_orderly = true).await;
+    let client = world.client(1, "c").await;
+    for number in 0..4 {
+        client
+            .send(message(TOPIC, &number.to_string(), |system| system.message_group = Some("g".to_owned())))
+            .await;
+    }
+    let receive = async |attempt: &str| {
+        let attempt = attempt.to_owned();
+        let two = |request: &mut ReceiveMessageRequest| {
+            (request.batch_size, request.attempt_id) = (2, Some(attempt));
+        };
+        client.receive_with(TOPIC, Some(30_000), two).await.1
+    };
+    let first = receive("a").await;
+    assert_eq!(first.iter().map(|one| one.body.as_str()).collect::<Vec<_>>(), ["0", "1"]);
+    assert_eq!(receive("b").await.len(), 0, "the first delivery is not answered");
+    let again = receive("a").await;
+    assert_eq!(bodies(&again), ["0", "1"], "the answer was lost");
+    for one in &again {
+        assert_eq!(client.ack(TOPIC, one).await, Code::Ok);
+    }
+    assert_eq!(client.ack(TOPIC, &first[0]).await, Code::InvalidReceiptHandle);
+    assert_eq!(bodies(&receive("c").await), ["2", "3"]);
+    let assignment = QueryAssignmentRequest {
+        topic: Some(Resource::named(TOPIC)),
+        group: Some(Resource::named(GROUP)),
+        endpoints: None,
+    };
+    let assigned: QueryAssignmentResponse = client.call("QueryAssignment", &assignment).await;
+    assert_eq!(assigned.assignments[0].message_queue.as_ref().unwrap().id, 0);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_letter_names_the_message_that_it_was() {
+    let world = World::new();
+    let broker = world.start(1, &[]).await;
+    world.create_topic(1, TOPIC, "NORMAL", 1).await;
+    world.create_group(1, |group| group.retry_max_times = 1).await;
+    let client = world.client(1, "c").await;
+    for body in ["forwarded", "exhausted"] {
+        client.send(message(TOPIC, body, |_| {})).await;
+    }
+    let received = client.receive(TOPIC, 10_000).await;
+    let forwarded = received.iter().find(|one| one.body == "forwarded").unwrap();
+    let request = ForwardMessageToDeadLetterQueueRequest {
+        group: Some(Resource::named(GROUP)),
+        topic: Some(Resource::named(TOPIC)),
+        receipt_handle: forwarded.handle.clone(),
+        ..ForwardMessageToDeadLetterQueueRequest::default()
+    };
+    for _ in 0..2 {
+        let answer: ForwardMessageToDeadLetterQueueResponse =
+            client.call("ForwardMessageToDeadLetterQueue", &request).await;
+        assert_eq!(code(&answer.status), Code::Ok);
+    }
+    // The other one is delivered twice, as its group allows, and not again.
+    let mut deliveries = 0;
+    for _ in 0..10 {
+        deliveries += client.receive(TOPIC, 10_000).await.len();
+    }
+    assert_eq!(deliveries, 1);
+    let dead = format!("%DLQ%{GROUP}");
+    let second = |request: &mut ReceiveMessageRequest| request.group = Some(Resource::named("undertakers"));
+    let (_, mut dead) = client.receive_with(&dead, Some(30_000), second).await;
+    dead.sort_by(|one, other| one.body.cmp(&other.body));
+    assert_eq!(bodies(&dead), ["exhausted", "forwarded"]);
+    for one in dead {
+        let origin = one.message.system_properties.unwrap().dead_letter_queue.unwrap();
+        assert_eq!((origin.topic.as_str(), origin.message_id), (TOPIC, format!("id-{}", one.body)));
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_may_keep_its_own_place() {
+    let world = World::new();
+    let broker = world.start(1, &[]).await;
+    world.create_topic(1, TOPIC, "NORMAL", 1).await;
+    let client = world.client(1, "c").await;
+    for number in 0..5 {
+        client.send(message(TOPIC, &number.to_string(), |_| {})).await;
+    }
+    let queue = || Some(MessageQueue { topic: Some(Resource::named(TOPIC)), ..MessageQueue::default() });
+    let group = || Some(Resource::named(GROUP));
+    let get = GetOffsetRequest { group: group(), message_queue: queue() };
+    let none: GetOffsetResponse = client.call("GetOffset", &get).await;
+    assert_eq!(code(&none.status), Code::OffsetNotFound);
+    let mut end = QueryOffsetRequest { message_queue: queue(), ..QueryOffsetRequest::default() };
+    end.query_offset_policy = QueryOffsetPolicy::End as i32;
+    assert_eq!(client.call::<QueryOffsetResponse>("QueryOffset", &end).await.offset, 5);
+    let pull = PullMessageRequest {
+        group: group(),
+        message_queue: queue(),
+        offset: 3,
+        batch_size: 32,
+        long_polling_timeout: Some(Duration_::from_ms(1_000)),
+        ..PullMessageRequest::default()
+    };
+    let pieces: Vec<PullMessageResponse> =
+        client.0.ask("PullMessage", &pull).await.unwrap().all().await.unwrap();
+    let mut found = Vec::new();
+    for piece in pieces {
+        match piece.content.unwrap() {
+            pull_message_response::Content::Status(status) => assert_eq!(code(&Some(status)), Code::Ok),
+            pull_message_response::Content::Message(message) => found.push(message.body),
+            pull_message_response::Content::NextOffset(next) => assert_eq!(next, 5),
+        }
+    }
+    assert_eq!(found, ["3", "4"]);
+    let update = UpdateOffsetRequest { group: group(), message_queue: queue(), offset: 5 };
+    let updated: UpdateOffsetResponse = client.call("UpdateOffset", &update).await;
+    assert_eq!(code(&updated.status), Code::Ok);
+    assert_eq!(client.call::<GetOffsetResponse>("GetOffset", &get).await.offset, 5);
+    broker.stop().await.unwrap();
+}

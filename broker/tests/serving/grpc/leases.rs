@@ -1,0 +1,276 @@
+//! A message stays invisible for as long as a living consumer holds it, and only deliveries that may have arrived count.
+
+use std::time::Duration;
+
+use grpc::messages::*;
+use protocol::body::{Body, ConsumeStats};
+use protocol::header::GetConsumeStatsRequestHeader;
+use protocol::{RemotingCommand, RequestCode};
+use tokio::time::Instant;
+
+use super::support::{Caller, Duration_, GROUP, Received, World, bodies, code, followers, message, pass};
+
+const TOPIC: &str = "T";
+/// More than the test client's window, so that the endpoint cannot write it unless the client reads.
+const BEYOND_WINDOW: usize = 2 << 20;
+
+/// A message whose body is one letter, this often.
+fn large(letter: &str, bytes: usize) -> Message {
+    Message { body: letter.repeat(bytes).into(), ..message(TOPIC, letter, |_| {}) }
+}
+
+fn in_group(body: &str, group: &str) -> Message {
+    message(TOPIC, body, |system| system.message_group = Some(group.to_owned()))
+}
+
+async fn push_receive(client: &Caller) -> Vec<Received> {
+    client.receive_with(TOPIC, None, |_| {}).await.1
+}
+
+/// Begins a receive, and reads nothing of its response.
+async fn stalled_receive(
+    client: &Caller,
+    invisible_ms: Option<i64>,
+) -> grpc::Answers<ReceiveMessageResponse> {
+    let request = ReceiveMessageRequest {
+        group: Some(Resource::named(GROUP)),
+        message_queue: Some(MessageQueue { topic: Some(Resource::named(TOPIC)), ..MessageQueue::default() }),
+        batch_size: 32,
+        invisible_duration: invisible_ms.map(Duration_::from_ms),
+        auto_renew: invisible_ms.is_none(),
+        ..ReceiveMessageRequest::default()
+    };
+    let response = client.0.ask("ReceiveMessage", &request).await.unwrap();
+    pass(3).await;
+    response
+}
+
+/// What `rival` receives within a minute, while `holder` sends heartbeats.
+async fn within_a_minute(rival: &Caller, holder: Option<&Caller>) -> Vec<Received> {
+    let until = Instant::now() + Duration::from_secs(60);
+    while Instant::now() < until {
+        if let Some(holder) = holder {
+            holder.heartbeat(ClientType::PushConsumer).await;
+        }
+        let received = rival.receive(TOPIC, 10_000).await;
+        if !received.is_empty() {
+            return received;
+        }
+    }
+    Vec::new()
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_at_any_replica_renew_a_message_until_its_consumer_dies() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&[]).await;
+    world.create_topic(leader, TOPIC, "NORMAL", 1).await;
+    let [receiving, other] = followers(leader);
+    let rival = world.client(leader, "rival").await;
+    rival.send(message(TOPIC, "slow", |_| {})).await;
+    assert_eq!(bodies(&push_receive(&world.client(receiving, "c").await).await), ["slow"]);
+    pass(5).await;
+    // The endpoint that delivered it is not needed any more.
+    world.kill(receiving);
+    for replica in [other, leader].repeat(10) {
+        assert_eq!(world.client(replica, "c").await.heartbeat(ClientType::PushConsumer).await, Code::Ok);
+        assert_eq!(rival.receive(TOPIC, 10_000).await.len(), 0);
+        pass(5).await;
+    }
+    let died = Instant::now();
+    assert_eq!(bodies(&within_a_minute(&rival, None).await), ["slow"]);
+    assert!(died.elapsed() <= Duration::from_secs(50), "{:?}", died.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_termination_at_another_replica_releases_the_messages_at_once() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&[]).await;
+    world.create_topic(leader, TOPIC, "NORMAL", 1).await;
+    let [one, other] = followers(leader);
+    let rival = world.client(leader, "rival").await;
+    rival.send(message(TOPIC, "held", |_| {})).await;
+    assert_eq!(bodies(&push_receive(&world.client(one, "c").await).await), ["held"]);
+    let leaves = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
+    let left: NotifyClientTerminationResponse =
+        world.client(other, "c").await.call("NotifyClientTermination", &leaves).await;
+    assert_eq!(code(&left.status), Code::Ok);
+    assert_eq!(bodies(&rival.receive(TOPIC, 10_000).await), ["held"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ordered_queue_continues_when_the_leader_dies_with_an_acknowledgement() {
+    // Before and after the endpoint has confirmed the delivery.
+    for held_for in [0, 25] {
+        let world = World::new();
+        let (leader, _replicas) = world.group(&[]).await;
+        world.create_topic(leader, TOPIC, "FIFO", 1).await;
+        world.create_group(leader, |group| group.consume_message_orderly = true).await;
+        let [one, other] = followers(leader);
+        let (receiving, acknowledging) = (world.client(one, "c").await, world.client(other, "c").await);
+        receiving.send(in_group("first", "g")).await;
+        let first = push_receive(&receiving).await;
+        receiving.send(in_group("second", "g")).await;
+        pass(held_for).await;
+        assert_eq!(acknowledging.ack(TOPIC, &first[0]).await, Code::Ok);
+        world.kill(leader);
+        world.leader(&[one, other]).await;
+        let again = within_a_minute(&receiving, Some(&receiving)).await;
+        assert!(bodies(&again).contains(&"second"), "{held_for}: {:?}", bodies(&again));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delivery_that_is_lost_with_a_follower_is_not_renewed() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&[]).await;
+    world.create_topic(leader, TOPIC, "NORMAL", 1).await;
+    let [one, other] = followers(leader);
+    let rival = world.client(leader, "rival").await;
+    rival.send(large("x", BEYOND_WINDOW)).await;
+    let _stalled = stalled_receive(&world.client(one, "c").await, None).await;
+    world.kill(one);
+    assert_eq!(within_a_minute(&rival, Some(&world.client(other, "c").await)).await.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_was_not_completely_written_comes_again_at_once_as_the_same_attempt() {
+    for (is_ordered, invisible_ms) in
+        [(false, None), (false, Some(600_000)), (true, None), (true, Some(600_000))]
+    {
+        let world = World::new();
+        let (leader, _replicas) = world.group(&[]).await;
+        world.create_topic(leader, TOPIC, "NORMAL", 1).await;
+        world
+            .create_group(leader, |group| {
+                (group.retry_max_times, group.consume_message_orderly) = (0, is_ordered)
+            })
+            .await;
+        let rival = world.client(leader, "rival").await;
+        rival.send(large("x", BEYOND_WINDOW)).await;
+        for replica in [leader, followers(leader)[0]] {
+            // This closes the connection too.
+            drop(stalled_receive(&world.client(replica, "c").await, invisible_ms).await);
+        }
+        let attempts: Vec<i32> = rival.receive(TOPIC, 10_000).await.iter().map(|one| one.attempt).collect();
+        assert_eq!(attempts, [1], "{is_ordered} {invisible_ms:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspended_delivery_is_no_attempt() {
+    for is_ordered in [false, true] {
+        let world = World::new();
+        let _broker = world.start(1, &[]).await;
+        world.create_topic(1, TOPIC, "NORMAL", 1).await;
+        world.create_group(1, |group| group.consume_message_orderly = is_ordered).await;
+        let client = world.client(1, "c").await;
+        client.send(message(TOPIC, "m", |_| {})).await;
+        for (attempt, suspend) in [(1, true), (1, false), (2, true), (2, false), (3, false)] {
+            let received = client.receive(TOPIC, 10_000).await.remove(0);
+            assert_eq!(received.attempt, attempt, "{is_ordered}");
+            let request = ChangeInvisibleDurationRequest {
+                group: Some(Resource::named(GROUP)),
+                topic: Some(Resource::named(TOPIC)),
+                receipt_handle: received.handle,
+                invisible_duration: Some(Duration_::from_ms(1_000)),
+                suspend: Some(suspend),
+                ..ChangeInvisibleDurationRequest::default()
+            };
+            // A repeated call changes nothing more.
+            for _ in 0..2 {
+                let changed: ChangeInvisibleDurationResponse =
+                    client.call("ChangeInvisibleDuration", &request).await;
+                assert_eq!(code(&changed.status), Code::Ok);
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_redeliveries_fit_through_a_follower() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&[]).await;
+    world.create_topic(leader, TOPIC, "NORMAL", 1).await;
+    let client = world.client(followers(leader)[0], "c").await;
+    let mut first = Vec::new();
+    for letter in ["a", "b", "c", "d", "e", "f"] {
+        client.send(large(letter, 3 << 20)).await;
+        first.extend(client.receive(TOPIC, 600_000).await);
+    }
+    for one in &first {
+        assert_eq!(client.hide(TOPIC, one, 0).await, Code::Ok);
+    }
+    let mut attempts = Vec::new();
+    for _ in &first {
+        attempts.extend(client.receive(TOPIC, 600_000).await.iter().map(|one| one.attempt));
+    }
+    assert_eq!(attempts, [2; 6]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_beyond_four_mebibytes_has_a_response_of_its_own() {
+    let world = World::new();
+    let _broker = world.start(1, &[("maxTransferBytesOnMessageInMemory", "8388608")]).await;
+    world.create_topic(1, TOPIC, "NORMAL", 1).await;
+    let client = world.client(1, "c").await;
+    for one in [large("a", 1), large("b", 4_190_000), large("c", 2), large("d", 3)] {
+        client.send(one).await;
+    }
+    for lengths in [&[1][..], &[4_190_000], &[2, 3]] {
+        let received = client.receive(TOPIC, 600_000).await;
+        assert_eq!(received.iter().map(|one| one.body.len()).collect::<Vec<_>>(), lengths);
+        assert!(received.iter().all(|one| one.attempt == 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_push_consumer_gets_each_ordered_queue_in_a_response_of_its_own() {
+    let world = World::new();
+    let _broker = world.start(1, &[]).await;
+    world.create_topic(1, TOPIC, "FIFO", 8).await;
+    world.create_group(1, |group| group.consume_message_orderly = true).await;
+    let client = world.client(1, "c").await;
+    for number in 0..32 {
+        client.send(in_group(&number.to_string(), &format!("group-{}", number % 16))).await;
+    }
+    let receive = async |attempt: usize| {
+        client.receive_with(TOPIC, None, |request| request.attempt_id = Some(attempt.to_string())).await.1
+    };
+    let mut count = 0;
+    for attempt in 0..8 {
+        let received = receive(attempt).await;
+        let queue_of = |one: &Received| one.message.system_properties.as_ref().unwrap().queue_id;
+        assert!(received.iter().all(|one| queue_of(one) == queue_of(&received[0])));
+        assert!(received.iter().map(|one| one.body.parse::<u32>().unwrap()).is_sorted());
+        assert_eq!(bodies(&receive(attempt).await), bodies(&received), "a lost response is repeated");
+        count += received.len();
+    }
+    assert_eq!(count, 32);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lag_leaves_out_acknowledged_messages_also_after_a_failover() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&[]).await;
+    world.create_topic(leader, TOPIC, "NORMAL", 1).await;
+    let client = world.client(leader, "c").await;
+    for number in 0..10 {
+        client.send(message(TOPIC, &number.to_string(), |_| {})).await;
+    }
+    for one in &client.receive(TOPIC, 600_000).await[1..] {
+        assert_eq!(client.ack(TOPIC, one).await, Code::Ok);
+    }
+    client.send(message(TOPIC, "new", |_| {})).await;
+    pass(3).await;
+    let progress = async |replica| {
+        let header =
+            GetConsumeStatsRequestHeader { consumer_group: GROUP.into(), topic: None, topic_list: None };
+        let request = RemotingCommand::request_with(RequestCode::GetConsumeStats, &header);
+        let stats = ConsumeStats::decode(&world.remoting(replica, request).await.unwrap().body).unwrap();
+        stats.offset_table.values().map(|offsets| (offsets.lag(), offsets.in_flight())).collect::<Vec<_>>()
+    };
+    assert_eq!(progress(leader).await, [(2, 1)]);
+    world.kill(leader);
+    assert_eq!(progress(world.leader(&followers(leader)).await).await, [(2, 1)]);
+}

@@ -1,0 +1,195 @@
+//! Each call is authenticated by its own headers.
+
+use std::time::Duration;
+
+use auth::SigningKey;
+use broker::Broker;
+use data_encoding::HEXUPPER;
+use futures_util::future::join_all;
+use futures_util::stream;
+use grpc::messages::*;
+use tokio::time::Instant;
+
+use super::support::{Caller, GROUP, World, bodies, code, message, pass};
+
+/// A topic that every broker has.
+const TOPIC: &str = "DefaultCluster";
+const KEYS: [(&str, &str); 5] = [
+    ("authenticationEnabled", "true"),
+    ("authorizationEnabled", "true"),
+    ("initAuthenticationUser", r#"{"username":"admin","password":"secret-1"}"#),
+    ("innerClientAuthenticationCredentials", r#"{"accessKey":"inner","secretKey":"secret-2"}"#),
+    ("defaultTopicMessageType", "MIXED"),
+];
+
+/// Every response has its status first.
+type StatusOnly = HeartbeatResponse;
+
+/// A client on the same connection, with this id, user and password.
+fn signed(connection: &Caller, id: &str, user: &str, password: &str) -> Caller {
+    const TIME: &str = "20260101T000000Z";
+    let signature = HEXUPPER.encode(&SigningKey::new(password).mac(TIME.as_bytes()));
+    let header =
+        format!("MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, Signature={signature}");
+    let client = connection.0.clone().with_header("x-mq-client-id", id);
+    Caller(client.with_header("authorization", &header).with_header("x-mq-date-time", TIME))
+}
+
+async fn start(more: &[(&str, &str)]) -> (World, Broker, Caller) {
+    let world = World::new();
+    let broker = world.start(1, &[&KEYS, more].concat()).await;
+    let connection = world.client(1, "stranger").await;
+    (world, broker, connection)
+}
+
+async fn send(client: &Caller, body: &str) -> Code {
+    code(&client.try_send(message(TOPIC, body, |_| {})).await.status)
+}
+
+async fn beat(client: &Caller) -> Code {
+    client.heartbeat(ClientType::Producer).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_is_not_served_under_the_signature_of_another() {
+    let (_world, broker, connection) = start(&[]).await;
+    let admin = signed(&connection, "c", "admin", "secret-1");
+    for wrong in [signed(&connection, "c", "admin", "wrong"), signed(&connection, "c", "nobody", "secret-1")]
+    {
+        let outcomes = tokio::join!(beat(&admin), send(&wrong, "unsigned"), beat(&admin));
+        assert_eq!(outcomes, (Code::Ok, Code::Unauthorized, Code::Ok));
+    }
+    assert_eq!(send(&admin, "signed").await, Code::Ok);
+    assert_eq!(bodies(&admin.receive(TOPIC, 10_000).await), ["signed"]);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_method_needs_a_user() {
+    let (_world, broker, stranger) = start(&[]).await;
+    #[rustfmt::skip]
+    let methods = [
+        "QueryRoute", "Heartbeat", "SendMessage", "QueryAssignment", "ReceiveMessage", "AckMessage", "PullMessage",
+        "ForwardMessageToDeadLetterQueue", "UpdateOffset", "GetOffset", "QueryOffset", "EndTransaction", "RecallMessage",
+        "NotifyClientTermination", "ChangeInvisibleDuration", "SyncLiteSubscription",
+    ];
+    for method in methods {
+        let response: StatusOnly = stranger.call(method, &()).await;
+        assert_eq!(code(&response.status), Code::Unauthorized, "{method}");
+    }
+    let mut telemetry = stranger.0.converse::<(), StatusOnly>("Telemetry", stream::pending()).await.unwrap();
+    assert_eq!(code(&telemetry.next().await.unwrap().unwrap().status), Code::Unauthorized);
+    assert_eq!(telemetry.next().await.unwrap(), None);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listed_request_code_exempts_its_method() {
+    let (_world, broker, stranger) =
+        start(&[("authenticationWhitelist", "310"), ("authorizationWhitelist", "310")]).await;
+    assert_eq!((send(&stranger, "x").await, beat(&stranger).await), (Code::Ok, Code::Unauthorized));
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_client_may_change_its_user() {
+    let (world, broker, connection) = start(&[]).await;
+    assert_eq!(beat(&signed(&connection, "c", "admin", "secret-1")).await, Code::Ok);
+    let other = signed(&world.client(1, "c").await, "c", "inner", "secret-2");
+    assert_eq!(beat(&other).await, Code::Ok);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_user_cannot_release_a_clients_messages_through_another_endpoint() {
+    let world = World::new();
+    // The test finds the leader with RAFT_STATUS, and does not sign that.
+    let open = [("authenticationWhitelist", "10101"), ("authorizationWhitelist", "10101")];
+    let (leader, _replicas) = world.group(&[&KEYS[..], &open].concat()).await;
+    pass(3).await;
+    let holder = signed(&world.client(leader, "c").await, "c", "admin", "secret-1");
+    let other = signed(&world.client(leader % 3 + 1, "c").await, "c", "inner", "secret-2");
+    assert_eq!(send(&holder, "held").await, Code::Ok);
+    assert_eq!(bodies(&holder.receive_with(TOPIC, None, |_| {}).await.1), ["held"]);
+    let request = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
+    let _: StatusOnly = other.call("NotifyClientTermination", &request).await;
+    assert!(other.receive(TOPIC, 10_000).await.is_empty());
+    let _: StatusOnly = holder.call("NotifyClientTermination", &request).await;
+    assert_eq!(bodies(&other.receive(TOPIC, 10_000).await), ["held"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_heartbeat_leaves_nothing_behind() {
+    let (_world, broker, connection) = start(&[]).await;
+    let admin = signed(&connection, "c", "admin", "secret-1");
+    let request = HeartbeatRequest { group: Some(Resource::named("g".repeat(1 << 20))), client_type: 2 };
+    assert_eq!(
+        code(&admin.call::<StatusOnly>("Heartbeat", &request).await.status),
+        Code::IllegalConsumerGroup
+    );
+    assert_eq!(admin.heartbeat(ClientType::PushConsumer).await, Code::Ok);
+    assert_eq!(beat(&signed(&connection, &"c".repeat(2_000), "admin", "secret-1")).await, Code::BadRequest);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn guesses_are_slowed_down_and_other_clients_are_not() {
+    let (world, broker, connection) = start(&[]).await;
+    let running = signed(&connection, "running", "admin", "secret-1");
+    assert_eq!(beat(&running).await, Code::Ok);
+    let guess = async |nth: u32, password: &str| {
+        beat(&signed(&connection, &format!("g{nth}"), "admin", password)).await
+    };
+    let began = Instant::now();
+    for nth in 0..120 {
+        assert_eq!(guess(nth, "wrong").await, Code::Unauthorized);
+    }
+    assert!(began.elapsed() >= Duration::from_secs(8), "{:?}", began.elapsed());
+    // The right password among many guesses gets the same response as they do.
+    let guesses = join_all((0..200).map(|nth| guess(nth, if nth == 150 { "secret-1" } else { "wrong" })));
+    let bystanders = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let other_user = signed(&connection, "other", "inner", "secret-2");
+        let other_connection = signed(&world.client(1, "new").await, "new", "admin", "secret-1");
+        let began = Instant::now();
+        for client in [&running, &other_user, &other_connection] {
+            assert_eq!(beat(client).await, Code::Ok);
+        }
+        assert!(began.elapsed() < Duration::from_millis(50), "{:?}", began.elapsed());
+    };
+    let (outcomes, ()) = tokio::join!(guesses, bystanders);
+    assert!(outcomes.iter().all(|outcome| *outcome == Code::Unauthorized), "{outcomes:?}");
+    assert_eq!(guess(0, "secret-1").await, Code::Ok);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_call_reaches_a_system_topic() {
+    let (_world, broker, connection) = start(&[]).await;
+    let admin = signed(&connection, "c", "admin", "secret-1");
+    for name in ["RMQ_SYS_TRANS_HALF_TOPIC", "SCHEDULE_TOPIC_XXXX", "rmq_sys_wheel_timer"] {
+        assert_eq!(admin.receive_with(name, Some(10_000), |_| {}).await.0, Code::IllegalTopic);
+        let (topic, group) = (Some(Resource::named(name)), Some(Resource::named("G")));
+        let message_queue = Some(MessageQueue { topic: topic.clone(), ..MessageQueue::default() });
+        // The first fields of these requests are the same.
+        let by_queue = GetOffsetRequest { group: group.clone(), message_queue: message_queue.clone() };
+        let by_topic = AckMessageRequest { group, topic: topic.clone(), entries: Vec::new() };
+        let mut responses: Vec<StatusOnly> = Vec::new();
+        for method in ["PullMessage", "GetOffset", "UpdateOffset"] {
+            responses.push(admin.call(method, &by_queue).await);
+        }
+        for method in ["AckMessage", "ChangeInvisibleDuration", "ForwardMessageToDeadLetterQueue"] {
+            responses.push(admin.call(method, &by_topic).await);
+        }
+        for method in ["QueryRoute", "QueryAssignment", "EndTransaction", "RecallMessage"] {
+            responses
+                .push(admin.call(method, &QueryRouteRequest { topic: topic.clone(), endpoints: None }).await);
+        }
+        responses.push(
+            admin.call("QueryOffset", &QueryOffsetRequest { message_queue, ..Default::default() }).await,
+        );
+        let codes: Vec<Code> = responses.iter().map(|response| code(&response.status)).collect();
+        assert_eq!(codes, [Code::IllegalTopic; 11], "{name}");
+    }
+    broker.stop().await.unwrap();
+}

@@ -1,0 +1,5 @@
+//! Producers and consumers against real brokers.
+
+mod consuming;
+mod producing;
+mod support;

@@ -1,0 +1,8 @@
+//! The gRPC server and its HTTP/2, as clients see them.
+
+mod http2;
+mod limits;
+mod other_client;
+mod server;
+mod standard;
+mod support;

@@ -1,0 +1,100 @@
+//! Server and client on a simulated network, on simulated time.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::support::{TestHandler, answer, request};
+use net::{MemoryNetwork, Network};
+use remoting::{
+    ClientConfig, ConnectionLimits, NoRequests, RemotingClient, RemotingError, Server, ServerConfig,
+};
+use tokio::io::AsyncWriteExt;
+use tokio::time::Instant;
+
+const ADDRESS: &str = "10.0.0.1:10911";
+
+fn ip(number: u8) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::new(10, 0, 0, number))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_survives_a_cut_that_is_mended_and_a_silent_connection_ends_in_its_time() {
+    let network = MemoryNetwork::new(5);
+    let [one, other] = [1, 2].map(|number| Network::Memory { network: network.clone(), host: ip(number) });
+    let handler = TestHandler::echo();
+    let config = ServerConfig::new("0.0.0.0:10911".parse().unwrap());
+    let server = Server::bind(config, &one, handler.clone()).unwrap();
+    let client = RemotingClient::new(ClientConfig::default(), other, Arc::new(NoRequests));
+    let address = ADDRESS;
+    let body = vec![7; 1_000_000];
+    let answer = client.call(address, request(0, body.clone()), Duration::from_secs(1)).await.unwrap();
+    assert_eq!(answer.body, body);
+    network.cut(ip(1), ip(2));
+    let lost = client.call(address, request(0, "lost"), Duration::from_secs(5)).await;
+    assert!(matches!(lost, Err(RemotingError::Timeout { .. })), "{lost:?}");
+    network.mend(ip(1), ip(2));
+    assert!(client.call(address, request(0, "again"), Duration::from_secs(1)).await.is_ok());
+    assert_eq!(server.connections(), 1);
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    assert_eq!(server.connections(), 1);
+    tokio::time::sleep(Duration::from_secs(50)).await;
+    assert_eq!((server.connections(), handler.closed()), (0, 1));
+    network.crash(ip(1));
+    let gone = client.call(address, request(0, "unanswered"), Duration::from_secs(1)).await;
+    assert!(matches!(gone, Err(RemotingError::Connect { .. })), "{gone:?}");
+}
+
+/// A server on the first host, and the second host.
+fn served(handler: &Arc<TestHandler>) -> (Server, Network) {
+    let network = MemoryNetwork::new(5);
+    let [one, other] = [1, 2].map(|number| Network::Memory { network: network.clone(), host: ip(number) });
+    let config = ServerConfig::new("0.0.0.0:10911".parse().unwrap());
+    (Server::bind(config, &one, handler.clone()).unwrap(), other)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frame_whose_rest_does_not_come_closes_its_connection_and_no_other() {
+    let (server, host) = served(&TestHandler::echo());
+    let client = RemotingClient::new(ClientConfig::default(), host.clone(), Arc::new(NoRequests));
+    let (_reader, mut slow) = host.connect(ADDRESS).await.unwrap().into_split();
+    let began = Instant::now();
+    slow.write_all(&(1_u32 << 20).to_be_bytes()).await.unwrap();
+    loop {
+        // Neither of them is ever idle.
+        assert!(client.call(ADDRESS, request(0, "alive"), Duration::from_secs(1)).await.is_ok());
+        if server.connections() == 1 {
+            break;
+        }
+        _ = slow.write_all(b"x").await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let (took, allowed) = (began.elapsed(), ConnectionLimits::default().frame_max);
+    assert!((allowed..allowed + Duration::from_secs(10)).contains(&took), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_rests_is_read_later_and_the_others_at_once() {
+    let rest = Duration::from_secs(1);
+    let handler = TestHandler::new(move |connection, requests| {
+        for request in requests.drain(..) {
+            if request.body == "wrong" {
+                connection.rest(rest);
+                assert!(connection.rest_left().is_some());
+            }
+            connection.send(answer(&request));
+        }
+    });
+    let (_server, host) = served(&handler);
+    let client = || RemotingClient::new(ClientConfig::default(), host.clone(), Arc::new(NoRequests));
+    let (slowed, other) = (client(), client());
+    let ask = async |client: &RemotingClient, body: &'static str| {
+        let began = Instant::now();
+        client.call(ADDRESS, request(0, body), Duration::from_secs(3)).await.unwrap();
+        began.elapsed()
+    };
+    assert!(ask(&slowed, "wrong").await < rest);
+    let (late, soon) = tokio::join!(ask(&slowed, "again"), ask(&other, "right"));
+    assert!(late > rest / 2 && soon < rest / 2, "{late:?} {soon:?}");
+    assert!(ask(&slowed, "right").await < rest / 2);
+}

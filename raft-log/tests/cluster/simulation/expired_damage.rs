@@ -1,0 +1,79 @@
+//! The disk of one replica damages messages that the others have deleted, because they expired.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::{Disk, MemDisk, Segments};
+use raft_log::FlushMode;
+
+use super::world::{NODES, SEGMENT_BYTES, Simulation, address, paused_runtime};
+
+/// A group whose node 3 still has its first segment.
+async fn group() -> Simulation {
+    let simulation = Simulation::formed(7, FlushMode::Sync).await;
+    simulation.write(160).await;
+    let newest = simulation.logs[&simulation.leader().await].applied().0;
+    simulation.until(|logs| logs.values().all(|log| log.applied().0 >= newest).then_some(())).await;
+    for node in [1, 2] {
+        expire(&simulation, node).await;
+    }
+    simulation
+}
+
+async fn expire(simulation: &Simulation, node: u64) {
+    let log = &simulation.logs[&node];
+    while log.first_position() < 2 * SEGMENT_BYTES {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        log.expire_before(3 * SEGMENT_BYTES).await.unwrap();
+    }
+}
+
+fn first_segment(disk: &MemDisk) -> std::path::PathBuf {
+    let directory = Path::new("/commitlog");
+    let first = disk.list(directory).unwrap().into_iter().map(|file| file.name).min().unwrap();
+    directory.join(first)
+}
+
+#[test]
+fn a_running_replica_deletes_what_no_other_member_can_repair() {
+    paused_runtime().block_on(async {
+        let simulation = group().await;
+        let disk = simulation.disks[&3].clone();
+        disk.lose(&first_segment(&disk), 4096..8192);
+        assert!(simulation.logs[&3].read(5000, 100).is_err());
+        simulation.until(|logs| logs[&3].deleted_elsewhere()).await;
+        let before = simulation.logs[&3].deleted_elsewhere().unwrap();
+        simulation.logs[&3].expire_before(before).await.unwrap();
+        assert!(simulation.logs[&3].first_position() >= 2 * SEGMENT_BYTES);
+        assert_eq!(simulation.logs[&3].deleted_elsewhere(), None);
+        simulation.write(5).await;
+    });
+}
+
+#[test]
+fn a_damaged_replica_starts_without_what_the_others_have_deleted() {
+    paused_runtime().block_on(async {
+        let mut simulation = group().await;
+        simulation.crash(3).await;
+        let disk = simulation.disks[&3].clone();
+        disk.damage(&first_segment(&disk), 700);
+        disk.remove_dir_all(Path::new("/raft/recovery_checkpoints")).unwrap();
+        assert!(simulation.try_start(3, 0).await.is_err());
+
+        let disk: Arc<dyn Disk> = Arc::new(disk);
+        let segments = Arc::new(Segments::open(disk.clone(), "/commitlog".into(), SEGMENT_BYTES).unwrap());
+        let config = simulation.config(3);
+        assert!(raft_log::damage(&config, &disk, &segments).unwrap().is_some());
+        let peers: Vec<_> = NODES.filter(|node| *node != 3).map(|node| (node, address(node))).collect();
+        raft_log::repair(&config, disk.clone(), segments.clone(), &peers).await.unwrap();
+        assert_eq!(raft_log::damage(&config, &disk, &segments).unwrap(), None);
+        drop(segments);
+
+        simulation.start(3).await;
+        assert!(simulation.logs[&3].first_position() >= 2 * SEGMENT_BYTES);
+        simulation.write(5).await;
+        let newest = simulation.logs[&simulation.leader().await].applied().0;
+        simulation.until(|logs| (logs[&3].applied().0 >= newest).then_some(())).await;
+    });
+}

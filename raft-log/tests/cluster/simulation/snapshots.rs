@@ -1,0 +1,52 @@
+//! A replica was away for longer than the others keep their log. Its power is cut, at each step, while a snapshot replaces its
+//! own log.
+
+use std::time::Duration;
+
+use raft_log::FlushMode;
+
+use super::world::{SEGMENT_BYTES, Simulation, at_each_step, unless_cut};
+
+/// How many changes of its disk lie between two tested power cuts.
+const STEP: usize = 11;
+
+/// Waits until all running replicas have applied what the leader has.
+async fn converge(simulation: &Simulation) {
+    let newest = simulation.logs[&simulation.leader().await].applied().0;
+    simulation.until(|logs| logs.values().all(|log| log.applied().0 >= newest).then_some(())).await;
+}
+
+/// Cuts the power after this many changes of the replica's disk. Returns whether there were so many.
+async fn come_back(changes: u64) -> bool {
+    let mut simulation = Simulation::formed(changes, FlushMode::Sync).await;
+    simulation.write(5).await;
+    let away = simulation.leader().await % 3 + 1;
+    simulation.crash(away).await;
+    simulation.write(120).await;
+    converge(&simulation).await;
+    for log in simulation.logs.values() {
+        while log.first_position() < 2 * SEGMENT_BYTES {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            log.expire_before(3 * SEGMENT_BYTES).await.unwrap();
+        }
+    }
+    let disk = simulation.disks[&away].clone();
+    let began = disk.changes();
+    disk.power_off_after(changes);
+    let is_cut = || disk.changes() > began + changes;
+    if simulation.try_start(away, 0).await.is_ok() {
+        unless_cut(is_cut, converge(&simulation)).await;
+    }
+    let is_cut = is_cut();
+    simulation.crash(away).await;
+    simulation.start(away).await;
+    simulation.write(5).await;
+    converge(&simulation).await;
+    assert!(simulation.logs[&away].first_position() >= 2 * SEGMENT_BYTES);
+    is_cut
+}
+
+#[test]
+fn a_replica_starts_again_whenever_it_loses_power_while_it_takes_over_a_snapshot() {
+    at_each_step(STEP, 20, come_back);
+}

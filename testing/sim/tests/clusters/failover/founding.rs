@@ -1,0 +1,79 @@
+//! A classic store becomes a group, and its broker stops leading in the first moments.
+
+use std::path::Path;
+use std::time::Duration;
+
+use disk::Disk;
+use sim::world::{Cluster, Shape, address};
+use tokio::time::{sleep, timeout};
+use workloads::workload::Wire;
+
+use super::{send, with_client};
+
+/// Starts the group on a master's store that has messages, and returns as soon as that replica leads.
+async fn found(cluster: &mut Cluster, wire: &Wire) {
+    send(cluster, wire, 3, 100).await;
+    cluster.machine(1).stop();
+    sleep(Duration::from_secs(10)).await;
+    cluster.make_group();
+    // The others have looked for a group in vain before the founder starts.
+    (2..=3).for_each(|number| cluster.machine_mut(number).start());
+    sleep(Duration::from_secs(1)).await;
+    cluster.machine_mut(1).start();
+    while cluster.leader().is_none() {
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+async fn assert_all_have_the_messages(cluster: &Cluster, wire: &Wire) {
+    sleep(Duration::from_secs(20)).await;
+    send(cluster, wire, 1, 200).await;
+    sleep(Duration::from_secs(1)).await;
+    for number in 1..=3 {
+        assert_eq!(
+            cluster.machine(number).broker().expect("it runs").store.max_offset("T", 0),
+            4,
+            "{number}"
+        );
+    }
+}
+
+#[test]
+fn a_transfer_to_a_replica_without_a_vote_is_refused_and_the_group_is_formed() {
+    with_client(Shape::Founding(3), async |cluster, wire| {
+        found(cluster, wire).await;
+        let log = cluster.machine(1).broker().and_then(|broker| broker.raft_log()).expect("a replica");
+        log.transfer_leader(2, Duration::from_secs(3)).await.unwrap_err();
+        assert_all_have_the_messages(cluster, wire).await;
+    });
+}
+
+#[test]
+fn empty_replicas_that_have_met_the_founder_form_no_second_group_even_after_a_power_cut() {
+    with_client(Shape::Founding(3), async |cluster, wire| {
+        found(cluster, wire).await;
+        for number in 2..=3 {
+            cluster.network().cut(address(1), address(number));
+            cluster.machine(number).cut_power(7);
+            cluster.machine_mut(number).start();
+        }
+        sleep(Duration::from_secs(60)).await;
+        for number in 2..=3 {
+            let log =
+                cluster.machine(number).broker().and_then(|broker| broker.raft_log()).expect("a replica");
+            assert_eq!(log.status().borrow().peers, []);
+            cluster.network().mend(address(1), address(number));
+        }
+        assert_all_have_the_messages(cluster, wire).await;
+    });
+}
+
+/// A first start as a replica leaves such a directory if it is killed early.
+#[test]
+fn an_empty_raft_directory_does_not_cost_a_classic_store_its_messages() {
+    with_client(Shape::Founding(3), async |cluster, wire| {
+        cluster.machine(1).disk().create_dir_all(Path::new("/store/raft")).unwrap();
+        timeout(Duration::from_secs(60), found(cluster, wire)).await.expect("a leader");
+        assert_all_have_the_messages(cluster, wire).await;
+    });
+}

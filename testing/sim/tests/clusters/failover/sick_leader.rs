@@ -1,0 +1,135 @@
+//! A leader on a machine that is not well gives the lead away, and counts why. Its producer goes on meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use runtime::Runtime;
+use sim::world::Cluster;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+use workloads::history::Ended;
+use workloads::workload::{Extra, Wire};
+
+use super::{next_leader, with_group};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HANGS: Duration = Duration::from_secs(3_600);
+
+/// Sends one message after the other to one replica.
+struct Producer {
+    task: JoinHandle<()>,
+    acknowledged: Arc<Mutex<Vec<Instant>>>,
+}
+
+impl Producer {
+    /// Returns when the disks have shown how long their syncs usually take.
+    async fn start(cluster: &Cluster, replica: u8) -> Self {
+        let wire = Wire::new(Arc::new(cluster.view(&Runtime::simulated(1, 0))));
+        let acknowledged = Arc::new(Mutex::new(Vec::new()));
+        let times = Arc::clone(&acknowledged);
+        let task = tokio::spawn(async move {
+            for number in 0.. {
+                let ended = wire.send(u32::from(replica) - 1, 0, number, 100, Extra::default()).await;
+                if matches!(ended, Ended::Ok(_)) {
+                    times.lock().push(Instant::now());
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
+        sleep(SECOND).await;
+        Self { task, acknowledged }
+    }
+
+    /// Ends it, and returns its longest time without an acknowledgement.
+    fn longest_silence(self) -> Duration {
+        self.task.abort();
+        let mut times = self.acknowledged.lock();
+        times.push(Instant::now());
+        times.windows(2).map(|pair| pair[1] - pair[0]).max().expect("a message was acknowledged")
+    }
+}
+
+/// The reasons for which a replica gave the lead away, each as often as it did.
+fn reasons(cluster: &Cluster, replica: u8) -> Vec<&'static str> {
+    let counts = cluster.machine(replica).broker().expect("it runs").gave_away_for();
+    counts.into_iter().flat_map(|(reason, count)| std::iter::repeat_n(reason, count as usize)).collect()
+}
+
+#[test]
+fn a_leader_whose_syncs_hang_or_take_a_hundred_times_as_long_hands_over_within_a_second() {
+    for sync in [HANGS, Duration::from_millis(100)] {
+        with_group(async |cluster, leader| {
+            let producer = Producer::start(cluster, leader).await;
+            cluster.machine(leader).runtime().delay_steps(sync);
+            let (took, next) = next_leader(cluster, leader).await;
+            assert!(took < SECOND, "{took:?}");
+            sleep(3 * SECOND).await;
+            assert_eq!((cluster.leader(), reasons(cluster, leader)), (Some(next), vec!["slow_disk"]));
+            let silence = producer.longest_silence();
+            assert!(silence < SECOND, "{silence:?}");
+        });
+    }
+}
+
+#[test]
+fn the_lead_goes_to_the_only_replica_whose_disk_is_well_and_stays_there() {
+    with_group(async |cluster, leader| {
+        let producer = Producer::start(cluster, leader).await;
+        let (slow, well) = (1 + leader % 3, 1 + (leader + 1) % 3);
+        for replica in [leader, slow] {
+            cluster.machine(replica).runtime().delay_steps(Duration::from_millis(100));
+        }
+        assert_eq!(next_leader(cluster, leader).await.1, well);
+        sleep(5 * SECOND).await;
+        assert_eq!((cluster.leader(), reasons(cluster, well)), (Some(well), Vec::new()));
+        assert!(producer.longest_silence() < SECOND);
+    });
+}
+
+#[test]
+fn replicas_that_share_a_slow_disk_keep_their_leader_and_replace_it_at_once_when_it_dies() {
+    with_group(async |cluster, leader| {
+        let producer = Producer::start(cluster, leader).await;
+        let delay_all = |cluster: &Cluster, sync| {
+            cluster.brokers().for_each(|replica| cluster.machine(replica).runtime().delay_steps(sync));
+        };
+        delay_all(cluster, Duration::from_millis(400));
+        sleep(5 * SECOND).await;
+        delay_all(cluster, Duration::ZERO);
+        sleep(SECOND).await;
+        assert_eq!((cluster.leader(), reasons(cluster, leader)), (Some(leader), Vec::new()));
+        assert!(producer.longest_silence() < SECOND);
+        cluster.machine_mut(leader).keep_down();
+        cluster.machine(leader).kill();
+        let (took, _) = next_leader(cluster, leader).await;
+        assert!(took < Duration::from_millis(150), "{took:?}");
+    });
+}
+
+#[test]
+fn a_leader_that_swaps_hands_over() {
+    with_group(async |cluster, leader| {
+        let began = Instant::now();
+        while cluster.leader().is_none_or(|now| now == leader) {
+            cluster.machine(leader).pause(true);
+            sleep(Duration::from_millis(250)).await;
+            cluster.machine(leader).pause(false);
+            sleep(Duration::from_millis(20)).await;
+            assert!(began.elapsed() < 10 * SECOND, "it still leads");
+        }
+        sleep(SECOND).await;
+        assert_eq!(reasons(cluster, leader), ["stalls"]);
+    });
+}
+
+#[test]
+fn a_leader_whose_clock_jumps_hands_over() {
+    with_group(async |cluster, leader| {
+        cluster.machine(leader).runtime().set_wall_clock_forward(60_000);
+        let (took, _) = next_leader(cluster, leader).await;
+        assert!(took < SECOND, "{took:?}");
+        sleep(SECOND).await;
+        assert_eq!(reasons(cluster, leader), ["clock_jump"]);
+    });
+}

@@ -1,0 +1,10 @@
+//! Whole clusters on simulated time.
+
+mod derived_state;
+mod divergence;
+mod episodes;
+mod failover;
+mod large_tables;
+mod repeated_sends;
+mod runs;
+mod seen_by_seeds;

@@ -1,0 +1,4 @@
+//! The commands of `mqadmin` against real brokers.
+
+mod accounts;
+mod messages;

@@ -1,0 +1,6 @@
+//! `mqlocal`, and the tests that need all programs at once.
+
+mod browser;
+mod console;
+mod mqlocal;
+mod reference;
