@@ -162,6 +162,7 @@ pub fn permission(code: RequestCode) -> Permission {
             Fields(&[GROUPS, COMPARED_GROUP, TOPIC], READ),
         Code::GetProducerConnectionList | Code::GetAllProducerInfo | Code::ViewBrokerStatsData
         | Code::GetBrokerConsumeStats | Code::ExportRocksdbConfigToJson => Cluster(READ),
+        Code::GetDiagnostics | Code::GetMessageStates | Code::ListDelayedMessages => Cluster(READ),
         Code::GetAllTopicConfig | Code::GetTopicConfigList | Code::GetTopicNameList | Code::GetBrokerConfig
         | Code::GetBrokerRuntimeInfo | Code::GetSystemTopicListFromBroker | Code::GetAllSubscriptionGroupConfig
         | Code::GetAllConsumerOffset | Code::GetAllDelayOffset | Code::GetAllMessageRequestMode
@@ -175,7 +176,7 @@ pub fn permission(code: RequestCode) -> Permission {
         | Code::ResetConsumerClientOffset | Code::UpdateColdDataFlowCtrConfig | Code::RemoveColdDataFlowCtrConfig
         | Code::SetCommitLogReadMode => Cluster(CHANGE),
         Code::RaftAddReplica | Code::RaftRemoveReplica | Code::RaftTransferLeader | Code::RaftTrustReplica => Cluster(CHANGE),
-        Code::RaftFinalizeUpgrade => Cluster(CHANGE),
+        Code::RaftFinalizeUpgrade | Code::RedeliverMessage | Code::Backup => Cluster(CHANGE),
         Code::RaftAnnounceReplica | Code::TakeTransactionChecks => Cluster(CHANGE),
         // The first proves by itself which broker sends it; the probes of containers have no password. A connection can give up
         // only its own calls.
