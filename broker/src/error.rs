@@ -123,6 +123,8 @@ pub enum BrokerError {
     PopOffsetUnknown { offset: i64 },
     #[error("retry topic is not allowed to set mode")]
     RetryTopicMode,
+    #[error("cannot redeliver to group {group}: {reason}")]
+    RedeliveryRefused { group: String, reason: RedeliveryReason },
 
     // replies between clients, in RocketMQ's words
     #[error("push reply message fail, channel of <{client}> not found.")]
@@ -250,6 +252,23 @@ pub enum RecallReason {
     Delivered,
 }
 
+/// Why a message is not redelivered to a group that pops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RedeliveryReason {
+    /// The message is no longer in its queue.
+    #[error("retention has deleted the message")]
+    Deleted,
+    /// The group has not popped since a reset.
+    #[error("the group's offsets were reset; repeat this after its consumers have resumed")]
+    Resetting,
+    /// The message is open, or was never delivered.
+    #[error("the group has not acknowledged the message yet, and will get it without a redelivery")]
+    NotDone,
+    /// An ordered group would get every later message again.
+    #[error("it consumes in FIFO order; reset its offsets, or send the message again as a new one")]
+    Ordered,
+}
+
 impl From<DaemonError> for BrokerError {
     fn from(error: DaemonError) -> Self {
         Self::Daemon(Arc::new(error))
@@ -297,7 +316,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::PropertiesTooLong { .. }
             | BrokerError::TimerIllegal { .. }
             | BrokerError::BatchIllegal { .. } => Self::MessageIllegal,
-            BrokerError::RecallRefused { .. } => Self::IllegalOperation,
+            BrokerError::RecallRefused { .. } | BrokerError::RedeliveryRefused { .. } => Self::IllegalOperation,
             BrokerError::BrokerNotWritable { .. }
             | BrokerError::TopicNotSendable { .. }
             | BrokerError::TransactionRejected

@@ -45,7 +45,7 @@ pub use broker::{Broker, Start, run};
 pub use broker_log::{ForeignStore, LogError};
 pub use command::run_command;
 pub use config::Config;
-pub use error::{BrokerError, RecallReason, TimerReason};
+pub use error::{BrokerError, RecallReason, RedeliveryReason, TimerReason};
 pub use parts::BrokerParts;
 pub use proxy::Proxy;
 pub use proxy_command::run_proxy_command;

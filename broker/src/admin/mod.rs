@@ -5,6 +5,8 @@ mod config;
 mod consumer_groups;
 mod consumer_lag;
 mod consumer_offsets;
+mod message_delays;
+mod message_states;
 mod offset_reset;
 mod raft;
 mod runtime_info;
@@ -28,6 +30,8 @@ pub(crate) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
         consumer_offsets::rows(parts),
         offset_reset::rows(parts),
         consumer_lag::rows(parts),
+        message_states::rows(parts),
+        message_delays::rows(parts),
         raft::rows(parts),
     ];
     let of_administrators = of_subjects.into_iter().flatten().chain(of_broker(parts));

@@ -2,6 +2,7 @@
 
 mod clients;
 mod consumers;
+mod departed;
 mod forwarded_requests;
 mod heartbeat;
 mod limits;

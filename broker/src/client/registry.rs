@@ -4,6 +4,7 @@
 //! Everything that heartbeats can grow has a limit. Heartbeats write to it; pulls and sends read it.
 
 use super::consumers::{ConsumerGroup, ConsumerSettings};
+use super::departed::{DepartedGroup, DepartedGroups};
 use super::limits::bytes_of;
 use super::producers::Producers;
 use super::subscription::Subscription;
@@ -112,6 +113,7 @@ impl Memberships {
 pub struct ClientRegistry<C = Arc<dyn ClientChannel>> {
     producers: Producers<C>,
     consumers: HashMap<Box<str>, ConsumerGroup<C>>,
+    departed: DepartedGroups,
     connections: HashMap<u64, Memberships>,
     limits: RegistryLimits,
     /// Bytes of the subscriptions of all groups.
@@ -124,6 +126,7 @@ impl<C: Clone> ClientRegistry<C> {
         Self {
             producers: Producers::default(),
             consumers: HashMap::new(),
+            departed: DepartedGroups::default(),
             connections: HashMap::new(),
             limits,
             bytes: 0,
@@ -277,6 +280,18 @@ impl<C: Clone> ClientRegistry<C> {
         Some((group.settings, group.subscriptions.get(topic).cloned()))
     }
 
+    /// Like [`Self::subscription`]; for a group without members, as it was when the last one left.
+    pub(crate) fn last_subscription(
+        &self,
+        group: &str,
+        topic: &str,
+    ) -> Option<(ConsumerSettings, Option<Arc<Subscription>>)> {
+        self.subscription(group, topic).or_else(|| {
+            let departed = self.departed.get(group)?;
+            Some((departed.settings, departed.subscriptions.get(topic).cloned()))
+        })
+    }
+
     /// A group's filters that read messages, by topic.
     pub fn message_filters(&self, group: &str) -> BTreeMap<Box<str>, Arc<Wanted>> {
         let subscriptions = self.consumers.get(group).into_iter().flat_map(|group| &group.subscriptions);
@@ -336,6 +351,9 @@ impl<C: Clone> ClientRegistry<C> {
         let was_there = members.members.remove(&connection_id).is_some();
         if members.members.is_empty() {
             self.bytes -= members.bytes;
+            let (settings, bytes) = (members.settings, members.bytes);
+            let subscriptions = std::mem::take(&mut members.subscriptions);
+            self.departed.add(DepartedGroup { name: group.into(), settings, subscriptions, bytes });
             self.consumers.remove(group);
         }
         was_there

@@ -121,6 +121,17 @@ impl Wanted {
         matches!(self, Self::Sql(_) | Self::Retried(_))
     }
 
+    /// Whether the filter takes so little memory that every queue of a group may keep it.
+    pub(crate) fn is_small(&self) -> bool {
+        const BYTES_MAX: usize = 512;
+        match self {
+            Self::All => true,
+            Self::Tags(codes) => size_of_val(&**codes) <= BYTES_MAX,
+            Self::Sql(filter) => filter.text.len() <= BYTES_MAX,
+            Self::Retried(_) => false,
+        }
+    }
+
     /// Whether a message with this tag hash may be wanted.
     pub fn matches_tags(&self, tags_code: i64) -> bool {
         match self {

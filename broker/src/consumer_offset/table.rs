@@ -75,7 +75,6 @@ pub(crate) enum OffsetChange {
 
 impl OffsetChange {
     /// Commits one offset.
-    #[cfg(test)]
     pub(crate) fn commit(group: &str, topic: &str, queue: u32, offset: i64) -> Self {
         let commit = OffsetCommit { group: group.to_owned(), topic: topic.to_owned(), queue, offset };
         Self::Commit { commits: vec![commit], loss: None }

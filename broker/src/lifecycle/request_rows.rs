@@ -154,6 +154,7 @@ fn popper(parts: &BrokerParts, dead_letters: Arc<SendBack>) -> Arc<Popper> {
         table: Arc::clone(&parts.pop.table),
         waiting: Arc::clone(&parts.pop.waiting),
         leases: Arc::clone(&parts.pop.leases),
+        redeliveries: Arc::clone(&parts.pop.redeliveries),
         store: Arc::clone(&parts.store),
         log: Arc::clone(&parts.log),
         config: Arc::clone(&parts.config),

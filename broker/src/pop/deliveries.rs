@@ -373,6 +373,19 @@ impl Deliveries {
         }
     }
 
+    /// Makes a message that is done available again, with all its attempts; false if it is not done.
+    pub(super) fn reopen(&mut self, offset: u64, now_ms: i64) -> bool {
+        let is_done = offset < self.next && !self.open.contains_key(&offset);
+        if is_done {
+            let held_by = Holder::default();
+            self.put(
+                offset,
+                Delivery { popped_ms: now_ms, visible_ms: now_ms, count: 0, is_back: true, held_by },
+            );
+        }
+        is_done
+    }
+
     /// Offsets before `from` whose deliveries may differ from the log. `is_logged` returns whether the log has a delivery.
     pub(super) fn unlogged(
         &mut self,

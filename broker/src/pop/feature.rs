@@ -9,6 +9,7 @@ use runtime::Runtime;
 
 use super::leases::Leases;
 use super::modes::RequestModes;
+use super::redelivery::Redeliveries;
 use super::table::PopTable;
 use super::waiting::Waiting;
 use crate::consumer_offset::{OffsetTable, QueueOffsets};
@@ -30,6 +31,8 @@ pub(crate) struct PopFeature {
     pub(crate) leases: Arc<Leases>,
     /// Whether a group pops or pulls a topic.
     pub(crate) modes: Arc<RequestModes>,
+    /// The messages that operators had delivered again.
+    pub(crate) redeliveries: Arc<Redeliveries>,
     runtime: Runtime,
 }
 
@@ -41,6 +44,7 @@ impl PopFeature {
             waiting: Arc::new(Waiting::new(waiting_max)),
             leases: Arc::default(),
             modes: Arc::default(),
+            redeliveries: Arc::default(),
             runtime: runtime.clone(),
         }
     }

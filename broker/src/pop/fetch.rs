@@ -191,6 +191,10 @@ impl Popper {
             return None;
         }
         state.used_ms = now_ms;
+        let wanted = &asked.pop.wanted;
+        if state.filter.as_ref() != Some(wanted) {
+            state.filter = wanted.is_small().then(|| Arc::clone(wanted));
+        }
         self.parts.table.agree(queue, &mut state);
         Some(state)
     }

@@ -14,6 +14,7 @@ mod fetch;
 mod handle_check;
 mod holder;
 mod leases;
+mod message_state;
 mod modes;
 mod ordered;
 mod peek;
@@ -23,6 +24,7 @@ mod popper;
 mod progress;
 mod queue;
 mod receipt;
+mod redelivery;
 mod reply;
 mod requests;
 mod resets;
@@ -48,5 +50,6 @@ pub(crate) fn rows(popper: &Arc<Popper>, assignments: &Arc<Assignments>) -> Vec<
     let mut rows = requests::rows(popper);
     rows.append(&mut peek::rows(popper));
     rows.append(&mut assignment::rows(assignments));
+    rows.push(redelivery::row(popper));
     rows
 }

@@ -16,6 +16,7 @@ use super::claimed::Found;
 use super::holder::Holder;
 use super::leases::Leases;
 use super::popped::{Delivered, Popped};
+use super::redelivery::Redeliveries;
 use super::table::PopTable;
 use super::waiting::Waiting;
 use crate::client::Wanted;
@@ -46,6 +47,7 @@ pub(crate) struct PopperParts {
     pub(crate) table: Arc<PopTable>,
     pub(crate) waiting: Arc<Waiting>,
     pub(crate) leases: Arc<Leases>,
+    pub(crate) redeliveries: Arc<Redeliveries>,
     pub(crate) store: Arc<MessageStore>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,

@@ -1,11 +1,14 @@
 //! The leader's state of one queue of a group.
 
+use std::sync::Arc;
+
 use parking_lot::{Mutex, MutexGuard};
 
 use super::deliveries::{Deliveries, Delivery};
 use super::ordered::OrderedDelivery;
 use super::persisted::QueueName;
 use super::receipt::Receipt;
+use crate::client::Wanted;
 
 /// How a group consumes a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,6 +116,10 @@ pub(super) struct QueueState {
     pub(super) is_noted: bool,
     /// Whether it is in the table's list of queues with changes that the log may still need.
     pub(super) is_watched: bool,
+    /// The consumer offset before a redelivery moved it back. A committed offset up to this one is outdated.
+    pub(super) rewound_from: u64,
+    /// The filter of the last pop, for tools.
+    pub(super) filter: Option<Arc<Wanted>>,
 }
 
 impl QueueState {
@@ -144,6 +151,8 @@ impl PopQueue {
             used_ms: now_ms,
             is_noted: false,
             is_watched: false,
+            rewound_from: 0,
+            filter: None,
         };
         Self { name, state: Mutex::new(state) }
     }

@@ -3,7 +3,7 @@
 //! The leader has the whole state in memory. Consumer offsets get into the log as those of pulls do. The log also gets the
 //! messages that are open for longer than a second, so a message that is acknowledged at once costs the log nothing.
 //!
-//! Always true: a group's consumer offset is its first message that is not done, and only a reset moves it back. The state of a
+//! Always true: a group's consumer offset is its first message that is not done, and only an operator moves it back. The state of a
 //! topic or group is deleted with it, in the same change.
 //!
 //! Locks are taken in this order: queues by name, one queue, the log's state.
@@ -197,7 +197,11 @@ impl PopTable {
     pub(super) fn agree(&self, queue: &Arc<PopQueue>, state: &mut QueueState) {
         let QueueName { group, topic, queue: id } = &queue.name;
         let Some(committed) = self.offsets.get(group, topic, *id).map(unsigned) else { return };
-        match committed.cmp(&state.consumption.first_open()) {
+        let first_open = state.consumption.first_open();
+        match committed.cmp(&first_open) {
+            Ordering::Greater if committed <= state.rewound_from => {
+                self.offsets.note(group, topic, *id, signed(first_open));
+            }
             Ordering::Greater => state.consumption.done_before(committed),
             Ordering::Less => self.note(queue, state),
             Ordering::Equal => {}

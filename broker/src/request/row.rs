@@ -11,6 +11,7 @@ use super::audit::Describe;
 use super::caller::Caller;
 use super::guard::Guard;
 use super::reply::{Answer, Reply};
+use crate::error::BrokerError;
 
 /// A request and its origin.
 #[derive(Debug, Clone)]
@@ -27,6 +28,16 @@ impl Request {
     /// The request's header.
     pub(crate) fn header<H: Header>(&self) -> Result<H, HeaderError> {
         self.command.header()
+    }
+
+    /// A required field of a request that has no header type.
+    pub(crate) fn field<T: std::str::FromStr>(&self, name: &'static str) -> Result<T, BrokerError> {
+        let text = self.command.ext_fields.get(name);
+        text.and_then(|text| text.parse().ok()).ok_or_else(|| BrokerError::Parameter {
+            name,
+            value: text.unwrap_or_default().chars().take(64).collect(),
+            allowed: "a name, or a number that is not negative",
+        })
     }
 
     /// The request's body.

@@ -6,11 +6,23 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use runtime::watch;
+use timer::{Snapshot, TimerStore};
+use tokio::sync::oneshot;
+
+use crate::log::LogError;
 
 /// The most late recalls that are remembered until they are answered.
 const LATE_MAX: usize = 10_000;
 /// How often the rates are computed.
 const RATES_PERIOD: Duration = Duration::from_secs(10);
+
+/// The most requests that wait for a snapshot.
+const SNAPSHOTS_MAX: usize = 8;
+/// How long the timers' thread may take to make one.
+const SNAPSHOT_WITHIN: Duration = Duration::from_secs(3);
+
+/// The number of waiting timers, and the timers; `None` if there has never been one.
+type Waiting = Option<(u64, Snapshot)>;
 
 /// The state that the timers' thread shares with others.
 #[derive(Debug)]
@@ -25,6 +37,8 @@ pub struct TimerProgress {
     came: AtomicU64,
     delivered: AtomicU64,
     rates: Mutex<Rates>,
+    /// Requests that wait for a snapshot.
+    snapshots: Mutex<Vec<oneshot::Sender<Waiting>>>,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +75,7 @@ impl Default for TimerProgress {
             came: AtomicU64::new(0),
             delivered: AtomicU64::new(0),
             rates: Mutex::default(),
+            snapshots: Mutex::default(),
         }
     }
 }
@@ -76,6 +91,28 @@ impl TimerProgress {
             delivered_before_ms: self.delivered_before_ms.load(Relaxed),
             came_rate,
             delivered_rate,
+        }
+    }
+
+    /// The timers as they are now, from the thread that owns them.
+    pub(crate) async fn snapshot(&self) -> Result<Waiting, LogError> {
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut snapshots = self.snapshots.lock();
+            snapshots.retain(|sender| !sender.is_closed());
+            if snapshots.len() >= SNAPSHOTS_MAX {
+                return Err(LogError::Busy);
+            }
+            snapshots.push(sender);
+        }
+        tokio::time::timeout(SNAPSHOT_WITHIN, receiver).await.ok().and_then(Result::ok).ok_or(LogError::Busy)
+    }
+
+    /// Serves the requests that wait for a snapshot.
+    pub(super) fn send_snapshots(&self, timers: Option<&TimerStore>) {
+        let senders = std::mem::take(&mut *self.snapshots.lock());
+        for sender in senders {
+            drop(sender.send(timers.map(|timers| (timers.waiting(), timers.snapshot()))));
         }
     }
 

@@ -128,6 +128,7 @@ impl Timers {
         let writer = Arc::clone(&self.parts.writer);
         if self.reader.is_none() {
             if writer.store.max_offset(TIMER, 0) == 0 {
+                self.parts.progress.send_snapshots(None);
                 return Ok(Next::At(now + TICK));
             }
             self.reader = Some(self.open()?);
@@ -136,6 +137,7 @@ impl Timers {
         self.end_delivery(leads, now)?;
         self.see_to_damage()?;
         let has_more = self.read(leads)?;
+        self.parts.progress.send_snapshots(self.reader.as_ref().map(|reader| &reader.timers));
         if !leads {
             (self.deliver_from, self.refresh, self.is_rocketmq_noted) = (None, None, false);
         } else if !is_stopping && now >= self.paused_until {

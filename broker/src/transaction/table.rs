@@ -290,12 +290,12 @@ impl TransactionTable {
     }
 
     /// Whether it is neither ended nor given up.
-    pub(super) fn is_open(&self, offset: u64) -> bool {
+    pub(crate) fn is_open(&self, offset: u64) -> bool {
         self.state.lock().halves.is_open(offset)
     }
 
     /// Whether a request can still end it.
-    pub(super) fn is_undecided(&self, offset: u64) -> bool {
+    pub(crate) fn is_undecided(&self, offset: u64) -> bool {
         self.state.lock().halves.is_undecided(offset)
     }
 

@@ -1,0 +1,147 @@
+//! LIST_DELAYED_MESSAGES: the messages that wait for a delay level or a delivery time, in the order in which they are due.
+
+use std::sync::Arc;
+
+use protocol::message::MessageView;
+use protocol::{RequestCode, properties as names, topic};
+use serde::Serialize;
+use timer::Snapshot;
+
+use crate::config::DelayLevels;
+use crate::error::BrokerError;
+use crate::log::LogError;
+use crate::parts::BrokerParts;
+use crate::request::{Access, Answer, Request, Row, Run, success, unsigned};
+
+/// The most messages in one response.
+const LISTED_MAX: usize = 1_000;
+/// The most messages of one delay level, and the most timers, that a search for one topic reads.
+const SCANNED_MAX: usize = 50_000;
+/// The most characters of a tag, or of the keys, in a response.
+const TEXT_CHARS_MAX: usize = 200;
+
+/// The response.
+#[derive(Debug, Default, Serialize)]
+struct Listing {
+    /// Pending messages of all topics that have a delay level.
+    with_level: u64,
+    /// Those that have a delivery time. A recalled message and its recall count until they are due.
+    with_time: u64,
+    /// Whether the search for a topic stopped at its limit.
+    is_partial: bool,
+    messages: Vec<Pending>,
+}
+
+#[derive(Debug, Serialize)]
+struct Pending {
+    due_ms: i64,
+    /// `None` for a delivery time.
+    level: Option<u32>,
+    topic: String,
+    id: String,
+    offset_id: String,
+    stored_ms: i64,
+    tag: String,
+    keys: String,
+    size: usize,
+}
+
+pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+    vec![Row::new(RequestCode::ListDelayedMessages, Access::Read, Run::waits(parts, list))]
+}
+
+/// The first `count` messages, of one `topic` if the request names it.
+async fn list(parts: Arc<BrokerParts>, request: Request) -> Answer {
+    let count = request.field::<usize>("count")?.min(LISTED_MAX);
+    let topic = request.command.ext_fields.get("topic").map(str::to_owned);
+    let timers = parts.timers.snapshot().await?;
+    let there = Arc::clone(&parts);
+    let search = move || {
+        let mut search = Search { topic, count, listing: Listing::default() };
+        search.levels(&there)?;
+        if let Some((waiting, timers)) = timers {
+            search.listing.with_time = waiting;
+            search.timers(timers)?;
+        }
+        Ok::<_, BrokerError>(search.listing)
+    };
+    let listing = parts.cold_reads.run(request.caller.number(), 0, search).await;
+    Ok(success().with_body(crate::state::encode(&listing.map_err(|_| LogError::Busy)??)))
+}
+
+struct Search {
+    topic: Option<String>,
+    count: usize,
+    listing: Listing,
+}
+
+impl Search {
+    fn levels(&mut self, parts: &BrokerParts) -> Result<(), BrokerError> {
+        for level in 1..=parts.writer.delay_levels.max() {
+            let id = DelayLevels::queue(level);
+            let Some(queue) = parts.store.find_queue(topic::SCHEDULE, id) else { continue };
+            let first = parts.delays.get(level).map_or(0, unsigned).max(queue.min_offset());
+            let end = queue.max_offset();
+            self.listing.with_level += end.saturating_sub(first);
+            for (scanned, offset) in (first..end).enumerate() {
+                let Some(record) = parts.store.message_in_queue(topic::SCHEDULE, id, offset)? else {
+                    continue;
+                };
+                // The consume queue has the due time in the field for the tag.
+                let Some(unit) = queue.unit(offset)? else { continue };
+                if !self.add(&record, unit.tags_code, Some(level), scanned)? {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn timers(&mut self, timers: Snapshot) -> Result<(), BrokerError> {
+        for (scanned, timer) in timers.enumerate() {
+            if !self.add(&timer.message, timer.due_ms, None, scanned)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a message if it is among the first. Returns whether one that is due later may still be.
+    fn add(
+        &mut self,
+        record: &[u8],
+        due_ms: i64,
+        level: Option<u32>,
+        scanned: usize,
+    ) -> Result<bool, BrokerError> {
+        let messages = &mut self.listing.messages;
+        let index = messages.partition_point(|known| known.due_ms <= due_ms);
+        if index >= self.count {
+            return Ok(false);
+        }
+        if scanned >= SCANNED_MAX {
+            self.listing.is_partial = true;
+            return Ok(false);
+        }
+        let message = MessageView::parse(record)?;
+        let topic = message.property(names::REAL_TOPIC).unwrap_or_default();
+        if self.topic.as_deref().is_none_or(|wanted| wanted == topic) {
+            let text =
+                |name| message.property(name).unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect();
+            let pending = Pending {
+                due_ms,
+                level,
+                topic: topic.to_owned(),
+                id: text(names::UNIQ_KEY),
+                offset_id: message.offset_message_id().text(),
+                stored_ms: message.store_timestamp,
+                tag: text(names::TAGS),
+                keys: text(names::KEYS),
+                size: message.body.len(),
+            };
+            messages.insert(index, pending);
+            messages.truncate(self.count);
+        }
+        Ok(true)
+    }
+}

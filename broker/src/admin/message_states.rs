@@ -1,0 +1,81 @@
+//! GET_MESSAGE_STATES: what only this broker's memory knows about one message. Tools combine it with consumer offsets and with the
+//! message's copies in retry and dead letter topics (`admin::story`).
+
+use std::sync::Arc;
+
+use protocol::body::MessageModel;
+use protocol::message::MessageView;
+use protocol::{RequestCode, topic};
+use serde_json::{Value, json};
+
+use crate::client::ConsumerGroup;
+use crate::error::BrokerError;
+use crate::parts::BrokerParts;
+use crate::request::{Access, Answer, Request, Row, Run, success, unsigned};
+
+pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+    vec![Row::new(RequestCode::GetMessageStates, Access::Read, Run::worker(parts, states))]
+}
+
+/// The request names a message by topic, queue and offset: a half message, or any other together with a consumer group.
+fn states(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+    let topic: String = request.field("topic")?;
+    let (queue, offset) = (request.field("queueId")?, request.field("queueOffset")?);
+    let body = if topic == topic::TRANSACTION_HALF {
+        transaction(parts, offset)
+    } else {
+        let group: String = request.field("consumerGroup")?;
+        of_group(parts, (&group, &topic, queue), offset)?
+    };
+    Ok(success().with_body(body.to_string()))
+}
+
+fn transaction(parts: &BrokerParts, offset: u64) -> Value {
+    let table = &parts.transaction_table;
+    json!({ "is_open": table.is_open(offset), "is_undecided": table.is_undecided(offset) })
+}
+
+fn of_group(parts: &BrokerParts, queue: (&str, &str, u32), offset: u64) -> Result<Value, BrokerError> {
+    let (group, topic, id) = queue;
+    let now_ms = parts.runtime.unix_ms();
+    let (clients, last, last_of_retries) = {
+        let registry = parts.clients.read();
+        (
+            registry.consumer_group(group).map(ConsumerGroup::client_ids).unwrap_or_default(),
+            registry.last_subscription(group, topic),
+            registry.last_subscription(group, &topic::retry_topic(group)),
+        )
+    };
+    let subscription = last.as_ref().and_then(|(_, subscription)| subscription.as_ref());
+    let subscription = subscription
+        .map(|known| json!({ "is_sql": !known.data.is_tag(), "expression": known.data.sub_string }));
+
+    let committed = parts.offsets.get(group, topic, id).map(unsigned);
+    let is_reset = parts.offsets.waiting_reset(group, topic, id).is_some();
+    let popped = parts.pop.state_of(queue, offset, committed, clients).filter(|_| !is_reset);
+    let record = parts.store.message_in_queue(topic, id, offset)?;
+    let message = record.as_deref().map(MessageView::parse).transpose()?;
+    let retries_max = parts.groups.get(group).map(|group| i64::from(group.config.retry_max_times));
+    let pop = popped.map(|popped| {
+        let filter_matches = popped.filter.zip(message).map(|(filter, message)| {
+            filter.matches_tags(message.tags_code()) && filter.matches_message(message.bytes)
+        });
+        let attempts = popped.delivery.as_ref().map(|delivery| i64::from(delivery.attempts));
+        json!({
+            "is_ordered": popped.is_ordered,
+            "is_done": popped.is_done,
+            "delivery": popped.delivery,
+            "is_exhausted": attempts.zip(retries_max).is_some_and(|(attempts, max)| attempts > max),
+            "filter_matches": filter_matches,
+        })
+    });
+    Ok(json!({
+        "now_ms": now_ms,
+        "subscription": subscription,
+        "is_broadcasting": last.is_some_and(|(settings, _)| settings.message_model == MessageModel::Broadcasting),
+        "reads_retry_topic": last_of_retries.map(|(_, subscription)| subscription.is_some()),
+        "is_orderly": parts.locks.is_group_live(group, now_ms),
+        "redelivered_ms": parts.pop.redeliveries.last_ms(queue, offset),
+        "pop": pop,
+    }))
+}

@@ -1,0 +1,73 @@
+//! The state of one message in a group that pops, for tools.
+
+use std::sync::Arc;
+
+use super::deliveries::Delivery;
+use super::feature::PopFeature;
+use super::holder::Holder;
+use super::persisted::{Persisted, QueueName};
+use super::queue::Consumption;
+use crate::client::Wanted;
+
+/// What the POP table knows of a message.
+#[derive(Debug)]
+pub(crate) struct PopState {
+    pub(crate) is_ordered: bool,
+    /// Whether it was acknowledged, filtered out or dead-lettered.
+    pub(crate) is_done: bool,
+    /// Its last delivery, while it is not done.
+    pub(crate) delivery: Option<OpenDelivery>,
+    /// The filter of the group's last pop.
+    pub(crate) filter: Option<Arc<Wanted>>,
+}
+
+/// A delivery that is not acknowledged.
+#[derive(Debug, serde::Serialize)]
+pub(crate) struct OpenDelivery {
+    /// The number of deliveries that count; 0 while a redelivery waits.
+    pub(crate) attempts: u32,
+    popped_ms: i64,
+    visible_ms: i64,
+    /// Whether its consumer has set the time of the next delivery.
+    is_returned: bool,
+    /// The push consumer that holds it.
+    client: Option<String>,
+}
+
+impl PopFeature {
+    /// `None` if the group's consumer offset says everything. `clients` are the ids of the group's members.
+    pub(crate) fn state_of(
+        &self,
+        (group, topic, queue): (&str, &str, u32),
+        offset: u64,
+        committed: Option<u64>,
+        clients: impl IntoIterator<Item = String>,
+    ) -> Option<PopState> {
+        let find = |open: &mut dyn Iterator<Item = (u64, Delivery)>| {
+            open.take_while(|(at, _)| *at <= offset).find(|(at, _)| *at == offset).map(|(_, last)| last)
+        };
+        let (is_ordered, next, open, filter) = if let Some(live) = self.table.find(group, topic, queue) {
+            let mut state = live.lock();
+            self.table.agree(&live, &mut state);
+            let consumption = &state.consumption;
+            let is_ordered = matches!(consumption, Consumption::Ordered(_));
+            (is_ordered, consumption.handed_out(), find(&mut consumption.all_open()), state.filter.clone())
+        } else {
+            let name = QueueName { group: group.into(), topic: topic.into(), queue };
+            let (is_ordered, next, open) = match self.table.kept(&name)? {
+                Persisted::Ordinary(kept) => (false, kept.next, kept.open.get(&offset).copied()),
+                Persisted::Ordered(last) => (true, last.end(), find(&mut last.open())),
+            };
+            let committed = committed.unwrap_or(0);
+            (is_ordered, next.max(committed), open.filter(|_| offset >= committed), None)
+        };
+        let delivery = open.map(|last| OpenDelivery {
+            attempts: last.attempts(),
+            popped_ms: last.popped_ms,
+            visible_ms: last.visible_ms,
+            is_returned: last.is_back,
+            client: clients.into_iter().find(|id| Holder::of(Some(id)) == last.held_by),
+        });
+        Some(PopState { is_ordered, is_done: delivery.is_none() && offset < next, delivery, filter })
+    }
+}

@@ -1,0 +1,111 @@
+//! REDELIVER_MESSAGE: an operator has one message delivered again to one group that pops.
+//!
+//! Such a group reads no retry topic. The message becomes open again where it is stored, and the group's consumer offset moves back
+//! to it, as if it had never been acknowledged. The messages after it stay done.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::persisted::{News, QueueName};
+use super::popper::Popper;
+use super::queue::{Consumption, PopQueue};
+use crate::consumer_offset::OffsetChange;
+use crate::error::{BrokerError, RedeliveryReason};
+use crate::log::{LogError, change};
+use crate::request::{Access, Answer, Request, Row, Run, header_fields, signed, success};
+use crate::state::Change;
+
+/// The most redeliveries that are remembered.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// The latest redeliveries of this process: queue, offset and time. They tell a dead letter that was consumed afterwards from one
+/// that was not.
+#[derive(Debug, Default)]
+pub(crate) struct Redeliveries(Mutex<VecDeque<(QueueName, u64, i64)>>);
+
+impl Redeliveries {
+    /// When a message was last redelivered.
+    pub(crate) fn last_ms(&self, queue: (&str, &str, u32), offset: u64) -> Option<i64> {
+        let all = self.0.lock();
+        let mut of_offset = all.iter().rev().filter(|(_, at, _)| *at == offset);
+        of_offset.find(|(name, ..)| (&*name.group, &*name.topic, name.queue) == queue).map(|(.., ms)| *ms)
+    }
+
+    fn add(&self, queue: QueueName, offset: u64, now_ms: i64) {
+        let mut all = self.0.lock();
+        if all.len() >= REMEMBERED_MAX {
+            all.pop_front();
+        }
+        all.push_back((queue, offset, now_ms));
+    }
+}
+
+pub(super) fn row(popper: &Arc<Popper>) -> Row {
+    Row::new(protocol::RequestCode::RedeliverMessage, Access::Change, Run::waits(popper, redeliver))
+        .audited(header_fields)
+}
+
+async fn redeliver(popper: Arc<Popper>, request: Request) -> Answer {
+    let (group, topic): (String, String) = (request.field("consumerGroup")?, request.field("topic")?);
+    let (queue, offset) = (request.field("queueId")?, request.field("queueOffset")?);
+    let (parts, there) = (&popper.parts, Arc::clone(&popper));
+    // Building a queue's state may read the disk.
+    let reopened = parts.workers.run(0, 0, move || there.reopen((&group, &topic, queue), offset)).await;
+    let (queue, changes) = reopened.map_err(|_| LogError::Busy)??;
+    let outcome = change(&*parts.log, &changes).await;
+    parts.table.note(&queue, &mut queue.lock());
+    parts.waiting.wake(&queue.name.topic, &queue.name.group, queue.name.queue);
+    // This leader delivers the message even if the log has refused the changes.
+    outcome.map_err(|_| LogError::Unknown)?;
+    Ok(success())
+}
+
+impl Popper {
+    /// Makes a message that is done open again. Returns its queue, and the changes that tell the next leader.
+    fn reopen(
+        &self,
+        (group, topic, id): (&str, &str, u32),
+        offset: u64,
+    ) -> Result<(Arc<PopQueue>, Vec<Change>), BrokerError> {
+        let refused = |reason| Err(BrokerError::RedeliveryRefused { group: group.to_owned(), reason });
+        let (parts, now_ms) = (&self.parts, self.parts.runtime.unix_ms());
+        let known = parts.groups.table.get(group);
+        let known = known.ok_or_else(|| BrokerError::GroupUnknown { group: group.to_owned() })?;
+        if parts.store.message_in_queue(topic, id, offset)?.is_none() {
+            return refused(RedeliveryReason::Deleted);
+        }
+        if parts.offsets.waiting_reset(group, topic, id).is_some() {
+            return refused(RedeliveryReason::Resetting);
+        }
+        let Some(queue) = self.queue(group, topic, id, None, now_ms)? else {
+            return refused(RedeliveryReason::NotDone);
+        };
+        let mut state = queue.lock();
+        if state.is_gone || state.is_resetting {
+            return Err(LogError::Busy.into());
+        }
+        parts.table.agree(&queue, &mut state);
+        let first_open = state.consumption.first_open();
+        let deliveries = match &mut state.consumption {
+            Consumption::Ordinary(deliveries) if !known.config.consume_message_orderly => deliveries,
+            Consumption::Ordinary(_) | Consumption::Ordered(_) => return refused(RedeliveryReason::Ordered),
+        };
+        if !deliveries.reopen(offset, now_ms) {
+            return refused(RedeliveryReason::NotDone);
+        }
+        let mut news = News::of(0);
+        news.of_deliveries(&queue.name, deliveries, parts.table.kept(&queue.name).as_ref(), now_ms);
+        let mut changes = news.into_changes();
+        if offset < first_open {
+            state.rewound_from = state.rewound_from.max(first_open);
+            parts.offsets.note(group, topic, id, signed(offset));
+            changes.push(OffsetChange::commit(group, topic, id, signed(offset)).into());
+        }
+        state.used_ms = now_ms;
+        drop(state);
+        parts.redeliveries.add(queue.name.clone(), offset, now_ms);
+        Ok((queue, changes))
+    }
+}
