@@ -63,6 +63,14 @@ pub enum AdminError {
         /// The id that says where it lies.
         id: String,
     },
+    /// A message would not arrive at the group to which it should be redelivered.
+    #[error("cannot redeliver to group {group}: {reason}")]
+    Redelivery {
+        /// The group's name.
+        group: String,
+        /// Why, and what to do instead.
+        reason: String,
+    },
     /// No route leads to the broker.
     #[error("no address of broker {broker} is known")]
     BrokerUnknown {

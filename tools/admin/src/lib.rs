@@ -24,6 +24,7 @@ pub mod reset;
 mod running_info;
 mod sending;
 pub mod session;
+pub mod story;
 mod text;
 pub mod topics;
 pub mod trace;

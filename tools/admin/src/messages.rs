@@ -17,7 +17,7 @@ use crate::session::{MASTER_ID, Session};
 /// Marks a query for a unique key. Source: RocketMQ 5.3.3 `MixAll.UNIQUE_MSG_QUERY_FLAG`.
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 /// Messages that a query for a unique key brings. Source: RocketMQ 5.3.3 `MessageStoreConfig.defaultQueryMaxNum`.
-const SAME_KEY_MAX: i32 = 32;
+pub(crate) const SAME_KEY_MAX: i32 = 32;
 
 /// A message and the broker that has it.
 #[derive(Debug, Clone)]

@@ -6,6 +6,7 @@ use protocol::properties::{self, Properties};
 
 use super::consume_directly;
 use crate::call::{Call, Command};
+use crate::messages::Found;
 use crate::options::Opt;
 use crate::output::Output;
 use crate::sending::{self, Sending};
@@ -35,15 +36,16 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let (given, ids) = (call.given, call.given.need("i"));
     for id in ids.split(',').map(str::trim).filter(|id| !id.is_empty()) {
         let found = messages::by_id(call.session, given.need("t"), given.value("c"), id);
-        let message = found.await?.message;
+        let found = found.await?;
+        let message = &found.message;
         match (given.value("g"), given.value("d"), given.truth("s")) {
             (Some(group), Some(client), _) => {
-                let result = consume_directly::consume(call.session, group, client, &message).await?;
+                let result = consume_directly::consume(call.session, group, client, message).await?;
                 writeln!(call.out, "{result}")?;
             }
-            (_, _, Some(true)) => send_again(call.session, id, &message, call.out).await?,
+            (_, _, Some(true)) => send_again(call.session, id, message, call.out).await?,
             // With `-s false` RocketMQ's tool does nothing. This one shows the message.
-            _ => show(call.session, &message, given.has("f"), call.out).await?,
+            _ => show(call.session, &found, given.has("f"), call.out).await?,
         }
     }
     Ok(())
@@ -74,17 +76,18 @@ async fn send_again(
 /// Prints a message with the file of its body and what each group did with it.
 pub(super) async fn show(
     session: &Session,
-    message: &MessageExt,
+    found: &Found,
     with_body: bool,
     out: &mut dyn Output,
 ) -> anyhow::Result<()> {
+    let message = &found.message;
     let path = message_text::save_body(message, "")?;
     let head = message_text::offset_id(message) + &message_text::fields(message, &session.zone);
     let mut text = format!("{head}{:<20} {}\n", "Message Body Path:", path.display());
     if with_body {
         text += &format!("{:<20} {}\n", "Message Body:", String::from_utf8_lossy(&message.body));
     }
-    let tracks = track::all(session, message).await?;
+    let tracks = track::all(session, found).await?;
     text += &tracks_text(&tracks);
     out.show(&text, message_text::shown(message).list("tracks", tracks.iter().map(track::Track::shown)))?;
     Ok(())

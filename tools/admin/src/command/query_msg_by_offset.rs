@@ -5,6 +5,7 @@ use protocol::body::MessageQueue;
 
 use super::query_msg_by_id;
 use crate::call::{Call, Command};
+use crate::messages::Found;
 use crate::offsets;
 use crate::options::Opt;
 
@@ -27,8 +28,11 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let address = call.session.address_of(broker).await?;
     let pulled = offsets::pull(call.session, &address, &queue, "*", offset, 1).await?;
     let at_offset = |queue_offset: u64| i64::try_from(queue_offset) == Ok(offset);
-    match pulled.messages.iter().find(|message| at_offset(message.queue_offset)) {
-        Some(message) => query_msg_by_id::show(call.session, message, call.given.has("f"), call.out).await,
+    match pulled.messages.into_iter().find(|message| at_offset(message.queue_offset)) {
+        Some(message) => {
+            let found = Found { broker: broker.to_owned(), address, message };
+            query_msg_by_id::show(call.session, &found, call.given.has("f"), call.out).await
+        }
         None => bail!("{} has no message at offset {offset}", offsets::queue_text(&queue)),
     }
 }

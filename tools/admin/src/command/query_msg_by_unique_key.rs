@@ -5,7 +5,6 @@ use anyhow::bail;
 use super::consume_directly;
 use super::query_msg_by_id::tracks_text;
 use crate::call::{Call, Command};
-use crate::messages::Found;
 use crate::options::Opt;
 use crate::{message_text, messages, track};
 
@@ -36,11 +35,12 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         return Ok(());
     }
     let shown = if call.given.has("a") { found.len() } else { 1 };
-    for (at, Found { message, .. }) in found[..shown].iter().enumerate() {
+    for (at, found) in found[..shown].iter().enumerate() {
+        let message = &found.message;
         let suffix = if at == 0 { String::new() } else { format!("_{at}") };
         let path = message_text::save_body(message, &suffix)?;
         let fields = message_text::fields(message, &call.session.zone);
-        let tracks = track::all(call.session, message).await?;
+        let tracks = track::all(call.session, found).await?;
         let text =
             format!("{fields}{:<20} {}\n{}", "Message Body Path:", path.display(), tracks_text(&tracks));
         let tracks = tracks.iter().map(track::Track::shown);

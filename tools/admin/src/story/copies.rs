@@ -1,0 +1,188 @@
+//! The brokers that a story asks, and the copies of a message that they have under its unique key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use protocol::body::{GroupList, QueryConsumeQueueResponseBody};
+use protocol::header::{
+    QueryConsumeQueueRequestHeader, QueryMessageRequestHeader, QueryTopicConsumeByWhoRequestHeader,
+};
+use protocol::message::MessageExt;
+use protocol::{Bytes, RemotingCommand, RequestCode, ResponseCode, properties, topic};
+use serde::de::DeserializeOwned;
+
+use crate::error::AdminError;
+use crate::messages::{Found, SAME_KEY_MAX, query_each};
+use crate::session::{Session, address_in};
+
+/// Requests, or chains of requests, that are in flight at a time.
+const CONCURRENT_MAX: usize = 16;
+/// How long a story waits for a broker that does not hold the message.
+const OTHER_BROKER_WITHIN: Duration = Duration::from_secs(2);
+/// A response to a query with this many bytes may lack older copies.
+const FULL_PAGE_BYTES: usize = 2 << 20;
+
+/// Calls `ask` for each item, some at a time. The results have the order of the items.
+pub(super) async fn concurrently<T, F: Future>(
+    items: impl IntoIterator<Item = T>,
+    ask: impl Fn(T) -> F,
+) -> Vec<F::Output> {
+    let futures: Vec<F> = items.into_iter().map(ask).collect();
+    stream::iter(futures).buffered(CONCURRENT_MAX).collect().await
+}
+
+/// The masters of a message's cluster. A client may send a retry or a dead letter to any of them.
+pub(super) struct Brokers<'a> {
+    pub(super) session: &'a Session,
+    /// Addresses by broker name.
+    pub(super) addresses: BTreeMap<String, String>,
+}
+
+impl<'a> Brokers<'a> {
+    pub(super) async fn around(session: &'a Session, found: &Found) -> Result<Self, AdminError> {
+        let all = session.cluster_info().await?.broker_addr_table;
+        let cluster = all.get(&found.broker).map(|broker| &broker.cluster);
+        let of_cluster = all.values().filter(|broker| Some(&broker.cluster) == cluster);
+        let mut addresses: BTreeMap<_, _> =
+            of_cluster.filter_map(|broker| Some((broker.broker_name.clone(), address_in(broker)?))).collect();
+        addresses.entry(found.broker.clone()).or_insert_with(|| found.address.clone());
+        Ok(Self { session, addresses })
+    }
+
+    /// Removes the brokers besides `home` that do not respond, so that a story waits for each only once. Returns their names.
+    pub(super) async fn remove_silent(&mut self, home: &str, topic: &str) -> Vec<String> {
+        let brokers = &*self;
+        let others = brokers.addresses.iter().filter(|(name, _)| *name != home);
+        let silent = concurrently(others, |(name, address)| async move {
+            let response = tokio::time::timeout(OTHER_BROKER_WITHIN, brokers.groups_at(address, topic)).await;
+            (!matches!(response, Ok(Ok(_)))).then(|| name.clone())
+        });
+        let silent: Vec<String> = silent.await.into_iter().flatten().collect();
+        self.addresses.retain(|name, _| !silent.contains(name));
+        silent
+    }
+
+    pub(super) fn address(&self, broker: &str) -> Result<&str, AdminError> {
+        let address = self.addresses.get(broker).map(String::as_str);
+        address.ok_or_else(|| AdminError::BrokerUnknown { broker: broker.to_owned() })
+    }
+
+    /// The groups that subscribe to a topic or have offsets in it, on any broker.
+    pub(super) async fn groups_of(&self, topic: &str) -> Result<BTreeSet<String>, AdminError> {
+        let mut groups = BTreeSet::new();
+        for list in concurrently(self.addresses.values(), |address| self.groups_at(address, topic)).await {
+            groups.extend(list?.group_list);
+        }
+        Ok(groups)
+    }
+
+    async fn groups_at(&self, address: &str, topic: &str) -> Result<GroupList, AdminError> {
+        let header = QueryTopicConsumeByWhoRequestHeader { topic: topic.into() };
+        let request = RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header);
+        self.session.body_of(address, request).await
+    }
+
+    /// The messages of a topic with this unique key, on all brokers, oldest first and without their bodies.
+    pub(super) async fn copies(&self, topic: &str, key: Option<&str>) -> Result<Vec<Found>, AdminError> {
+        let mut copies = Vec::new();
+        for broker in self.addresses.keys() {
+            copies.append(&mut self.copies_at(broker, topic, key).await?);
+        }
+        copies.sort_by_key(age);
+        Ok(copies)
+    }
+
+    /// The same on one broker. A response has only the newest ones, so a full one is followed by a query for older ones.
+    pub(super) async fn copies_at(
+        &self,
+        broker: &str,
+        topic: &str,
+        key: Option<&str>,
+    ) -> Result<Vec<Found>, AdminError> {
+        let (address, Some(key)) = (self.address(broker)?, key) else { return Ok(Vec::new()) };
+        let mut header = query(topic, key);
+        let mut copies = BTreeMap::new();
+        loop {
+            let (before, mut count, mut bytes, mut oldest) = (copies.len(), 0, 0, header.end_timestamp);
+            let add = |message: MessageExt| {
+                (count, bytes) = (count + 1, bytes + message.store_size);
+                oldest = oldest.min(message.store_timestamp);
+                copies.insert(message.physical_offset, MessageExt { body: Bytes::new(), ..message });
+            };
+            query_each(self.session, address, &header, true, add).await?;
+            let has_new = copies.len() > before;
+            let is_full = count >= SAME_KEY_MAX || bytes >= FULL_PAGE_BYTES;
+            // A broker that ignores the time would be asked forever.
+            if !is_full || !has_new && copies.values().all(|copy| copy.store_timestamp > oldest) {
+                break;
+            }
+            header.end_timestamp = if has_new { oldest } else { oldest - 1 };
+        }
+        let found = |message| Found { broker: broker.to_owned(), address: address.to_owned(), message };
+        Ok(copies.into_values().map(found).collect())
+    }
+
+    /// When a message in the topic for delay levels or for timers is due.
+    pub(super) async fn due_ms(&self, waiting: &Found) -> Option<i64> {
+        let message = &waiting.message;
+        if message.topic == topic::TIMER {
+            // A whole second is the one before the due time, as RocketMQ writes it.
+            let out_ms: i64 = message.properties.get(properties::TIMER_OUT_MS)?.parse().ok()?;
+            return Some(if out_ms % 1_000 == 0 { out_ms.saturating_add(1_000) } else { out_ms });
+        }
+        let header = QueryConsumeQueueRequestHeader {
+            topic: Some(topic::SCHEDULE.into()),
+            queue_id: message.queue_id,
+            index: message.queue_offset.cast_signed(),
+            count: 1,
+            consumer_group: None,
+        };
+        let request = RemotingCommand::request_with(RequestCode::QueryConsumeQueue, &header);
+        let address = self.address(&waiting.broker).ok()?;
+        let body: QueryConsumeQueueResponseBody = self.session.body_of(address, request).await.ok()?;
+        // The consume queue of a level has the due time in the field for the tag.
+        body.queue_data?.first().map(|entry| entry.tags_code)
+    }
+
+    /// The response to GET_MESSAGE_STATES; `None` from a broker that does not know the request, or to a user who may not send it.
+    pub(super) async fn states<T: DeserializeOwned>(
+        &self,
+        found: &Found,
+        group: &str,
+    ) -> Result<Option<T>, AdminError> {
+        let request = about(RequestCode::GetMessageStates, &found.message, group);
+        match self.session.ask(self.address(&found.broker)?, request).await {
+            Ok(response) => Ok(serde_json::from_slice(&response.body).ok()),
+            Err(error) if error.is(ResponseCode::RequestCodeNotSupported) => Ok(None),
+            Err(error) if error.is(ResponseCode::NoPermission) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// A request about a message and a group.
+pub(super) fn about(code: RequestCode, message: &MessageExt, group: &str) -> RemotingCommand {
+    RemotingCommand::request(code)
+        .with_ext("topic", &message.topic)
+        .with_ext("queueId", &message.queue_id.to_string())
+        .with_ext("queueOffset", &message.queue_offset.to_string())
+        .with_ext("consumerGroup", group)
+}
+
+/// A query for a unique key.
+pub(super) fn query(topic: &str, key: &str) -> QueryMessageRequestHeader {
+    let (topic, key) = (topic.into(), key.into());
+    QueryMessageRequestHeader {
+        topic,
+        key,
+        max_num: SAME_KEY_MAX,
+        begin_timestamp: 0,
+        end_timestamp: i64::MAX,
+    }
+}
+
+/// Sorts copies, oldest first.
+pub(super) fn age(found: &Found) -> (i64, u64) {
+    (found.message.store_timestamp, found.message.physical_offset)
+}

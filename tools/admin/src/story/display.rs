@@ -1,0 +1,82 @@
+//! A story as text.
+
+use std::fmt::{self, Display, Formatter};
+
+use super::{GroupStory, Record, State, Status, Story};
+use crate::text;
+
+impl Display for Story {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        writeln!(f, "message {} in topic {}: {}: {}", self.id, self.topic, self.status, self.detail)?;
+        for Record { role, topic, broker, queue, offset, offset_id, stored_ms } in &self.records {
+            let time = text::time_millis(*stored_ms, &self.zone);
+            writeln!(f, "  {time}  {role}: {topic}/{broker}/{queue}, offset {offset} ({offset_id})")?;
+        }
+        if self.groups.is_empty() && !matches!(self.status, Status::RolledBack | Status::Recalled) {
+            writeln!(f, "no consumer group subscribes to the topic or has offsets in it")?;
+        }
+        self.groups.iter().try_for_each(|group| writeln!(f, "group {}: {group}", group.group))
+    }
+}
+
+/// The state and its evidence, without the group's name.
+impl Display for GroupStory {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self.attempt {
+            Some(attempt) => write!(f, "{} (attempt {attempt}): {}", self.state, self.detail),
+            None => write!(f, "{}: {}", self.state, self.detail),
+        }
+    }
+}
+
+impl Display for Status {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Stored => "stored",
+            Self::TransactionOpen => "transaction open",
+            Self::Committed => "committed",
+            Self::RolledBack => "rolled back",
+            Self::Delayed => "delayed",
+            Self::Recalled => "recalled",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
+impl Display for State {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Waiting => "waiting",
+            Self::Filtered => "filtered",
+            Self::InFlight => "in flight",
+            Self::Retrying => "retrying",
+            Self::DeadLettered => "dead-lettered",
+            Self::Consumed => "consumed",
+            Self::ConsumedOrFiltered => "consumed or filtered",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
+/// `12 s`, `5 min`, `3 h`
+pub(super) fn span(ms: i64) -> String {
+    match ms.max(0).saturating_add(500) / 1_000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
+    }
+}
+
+/// `due in 12 s`
+pub(super) fn due(due_ms: Option<i64>, now_ms: i64) -> String {
+    match due_ms {
+        Some(due_ms) if due_ms > now_ms => format!("due in {}", span(due_ms - now_ms)),
+        Some(due_ms) => format!("overdue by {}", span(now_ms.saturating_sub(due_ms))),
+        None => "due at an unknown time".to_owned(),
+    }
+}
+
+/// `1 message`, `2 messages`
+pub(super) fn counted(count: i64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

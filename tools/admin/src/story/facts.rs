@@ -1,0 +1,228 @@
+//! What the brokers know about one group and one message. `verdict` judges it.
+
+use std::collections::BTreeMap;
+
+use filter::Expression;
+use protocol::body::{ConsumeType, ConsumerConnection, MessageModel, OffsetWrapper};
+use protocol::message::MessageExt;
+use protocol::tags::TagExpression;
+use protocol::{ResponseCode, properties, topic};
+use serde::Deserialize;
+
+use super::Consumers;
+use super::copies::{Brokers, age, concurrently};
+use super::origin::{Origin, destination, topic_of};
+use crate::error::AdminError;
+use crate::messages::Found;
+use crate::{groups, text};
+
+/// The most consumers of a broadcasting group that are asked for their offsets.
+const BROADCAST_CLIENTS_MAX: usize = 64;
+
+/// The response to GET_MESSAGE_STATES for a group.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct BrokerState {
+    pub(super) now_ms: i64,
+    /// The group's subscription to the topic; if no member is connected, the last one.
+    pub(super) subscription: Option<Subscription>,
+    pub(super) is_broadcasting: bool,
+    /// Whether its members subscribe to its retry topic, if it has had any.
+    pub(super) reads_retry_topic: Option<bool>,
+    /// Whether its members lock queues to consume them in order.
+    pub(super) is_orderly: bool,
+    /// When an operator last had the message delivered again to a group that pops.
+    pub(super) redelivered_ms: Option<i64>,
+    pub(super) pop: Option<PopState>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Subscription {
+    pub(super) is_sql: bool,
+    pub(super) expression: String,
+}
+
+/// The message in a group that pops.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct PopState {
+    pub(super) is_ordered: bool,
+    pub(super) is_done: bool,
+    pub(super) delivery: Option<Delivery>,
+    /// Whether it has used up its attempts.
+    pub(super) is_exhausted: bool,
+    /// Whether the filter of the last pop takes it, if a tag is compared by its hash.
+    pub(super) filter_matches: Option<bool>,
+}
+
+/// A delivery that is not acknowledged.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Delivery {
+    pub(super) attempts: u32,
+    pub(super) popped_ms: i64,
+    pub(super) visible_ms: i64,
+    pub(super) is_returned: bool,
+    pub(super) client: Option<String>,
+}
+
+/// One group at one moment.
+#[derive(Debug, Default)]
+pub(super) struct GroupFacts {
+    pub(super) group: String,
+    /// The time of the message's broker, if it tells.
+    pub(super) now_ms: i64,
+    pub(super) connection: ConsumerConnection,
+    /// The broker's words if no member is connected.
+    pub(super) offline: Option<String>,
+    pub(super) state: Option<BrokerState>,
+    /// Its offsets in the message's queue; `None` if that is not among the readable queues.
+    pub(super) offsets: Option<OffsetWrapper>,
+    /// Its offsets in its retry topic, by broker and queue.
+    pub(super) retry_offsets: BTreeMap<(String, i32), OffsetWrapper>,
+    /// The offset of each member of a broadcasting group in the message's queue, if the member reports it.
+    pub(super) member_offsets: Vec<(String, Option<i64>)>,
+}
+
+/// The last copy that a group's failure, or an operator's redelivery, has left.
+#[derive(Debug)]
+pub(super) struct FollowUp {
+    pub(super) copy: Found,
+    /// The due time of a retry that waits.
+    pub(super) due_ms: Option<i64>,
+}
+
+impl GroupFacts {
+    pub(super) async fn read(
+        brokers: &Brokers<'_>,
+        group: &str,
+        subject: &Found,
+    ) -> Result<Self, AdminError> {
+        let (session, message, home) = (brokers.session, &subject.message, brokers.address(&subject.broker)?);
+        let mut facts = Self { group: group.to_owned(), ..Self::default() };
+        match groups::connection_at(session, home, group).await {
+            Ok(connection) => facts.connection = connection,
+            Err(error) if error.is(ResponseCode::ConsumerNotOnline) => {
+                facts.offline = Some(error.to_string())
+            }
+            Err(error) => return Err(error),
+        }
+        let stats = groups::stats_at(session, home, group, Some(&message.topic)).await?;
+        let mut queues = stats.offset_table.into_iter();
+        facts.offsets =
+            queues.find(|(queue, _)| queue.queue_id == message.queue_id).map(|(_, offsets)| offsets);
+        facts.state = brokers.states(subject, group).await?;
+        facts.now_ms = facts.state.as_ref().map_or_else(text::now_millis, |state| state.now_ms);
+        if facts.is_broadcasting() {
+            facts.member_offsets = facts.ask_members(brokers, home, subject).await;
+            return Ok(facts);
+        }
+        let retries = topic::retry_topic(group);
+        for (broker, address) in &brokers.addresses {
+            let stats = groups::stats_at(session, address, group, Some(&retries)).await?;
+            let queues = stats.offset_table.into_iter();
+            facts
+                .retry_offsets
+                .extend(queues.map(|(queue, offsets)| ((broker.clone(), queue.queue_id), offsets)));
+        }
+        Ok(facts)
+    }
+
+    /// Broadcasting consumers keep their offsets themselves.
+    async fn ask_members(
+        &self,
+        brokers: &Brokers<'_>,
+        home: &str,
+        subject: &Found,
+    ) -> Vec<(String, Option<i64>)> {
+        let message = &subject.message;
+        let members = self.connection.connection_set.iter().enumerate();
+        let offsets = concurrently(members, |(index, member)| async move {
+            let id = member.client_id.clone();
+            if index >= BROADCAST_CLIENTS_MAX {
+                return (id, None);
+            }
+            let info = groups::running_info(brokers.session, home, &self.group, &id, false).await;
+            let mut queues = info.map(|info| info.mq_table).unwrap_or_default().into_iter();
+            let own = queues.find(|(queue, _)| {
+                (&queue.topic, &queue.broker_name, queue.queue_id)
+                    == (&message.topic, &subject.broker, message.queue_id)
+            });
+            (id, own.map(|(_, queue)| queue.commit_offset))
+        });
+        offsets.await
+    }
+
+    /// Must be called after [`Self::read`], and `scheduled` must have been read after it too.
+    pub(super) async fn follow_up(
+        &self,
+        brokers: &Brokers<'_>,
+        origin: &Origin,
+        subject: &Found,
+        scheduled: &[Found],
+    ) -> Result<Option<FollowUp>, AdminError> {
+        let (retries, key) = (topic::retry_topic(&self.group), origin.key.as_deref());
+        let mut copies: Vec<Found> =
+            scheduled.iter().filter(|copy| destination(&copy.message) == retries).cloned().collect();
+        copies.append(&mut brokers.copies(&retries, key).await?);
+        copies.append(&mut brokers.copies(&topic::dlq_topic(&self.group), key).await?);
+        if self.state.is_none() {
+            // Source: RocketMQ 5.3.3 `KeyBuilder.buildPopRetryTopic`, in both of its versions.
+            for separator in ['_', '+'] {
+                let name = format!("{retries}{separator}{}", subject.message.topic);
+                copies.append(&mut brokers.copies_at(&subject.broker, &name, key).await?);
+            }
+        }
+        let follows = |copy: &Found| {
+            let (message, first) = (&copy.message, &subject.message);
+            let named = message.properties.get(properties::ORIGIN_MESSAGE_ID);
+            (topic_of(message) == origin.topic || !message.properties.contains(properties::RETRY_TOPIC))
+                && !origin.duplicates.iter().any(|id| Some(id.as_str()) == named)
+                && (copy.broker != subject.broker || message.physical_offset > first.physical_offset)
+        };
+        let Some(copy) = copies.into_iter().filter(follows).max_by_key(age) else { return Ok(None) };
+        let due_ms = if copy.message.topic == topic::SCHEDULE { brokers.due_ms(&copy).await } else { None };
+        Ok(Some(FollowUp { copy, due_ms }))
+    }
+
+    pub(super) fn is_broadcasting(&self) -> bool {
+        self.connection.message_model == Some(MessageModel::Broadcasting)
+            || self.state.as_ref().is_some_and(|state| state.is_broadcasting)
+    }
+
+    pub(super) fn pop(&self) -> Option<&PopState> {
+        self.state.as_ref()?.pop.as_ref()
+    }
+
+    pub(super) fn consumers(&self) -> Consumers {
+        match &self.offline {
+            Some(words) => Consumers::Offline(words.clone()),
+            None if self.connection.consume_type == Some(ConsumeType::ConsumeActively) => Consumers::Active,
+            None if self.is_broadcasting() => Consumers::Broadcasting,
+            None => Consumers::Passive,
+        }
+    }
+
+    pub(super) fn subscription(&self, topic: &str) -> Option<Subscription> {
+        let connected = self.connection.subscription_table.get(topic);
+        let connected = connected
+            .map(|data| Subscription { is_sql: !data.is_tag(), expression: data.sub_string.clone() });
+        connected.or_else(|| self.state.as_ref()?.subscription.clone())
+    }
+
+    /// Whether the group's filter takes a message, if the filter is known. A pop carries its own, which counts.
+    pub(super) fn filter_matches(&self, message: &MessageExt) -> Option<bool> {
+        let popped = self.pop().and_then(|pop| pop.filter_matches);
+        let Some(Subscription { is_sql, expression }) = self.subscription(&message.topic) else {
+            return popped;
+        };
+        if is_sql {
+            // Values that cannot be compared do not match, as in the broker.
+            let matches = |filter: Expression| filter.matches(message.properties.iter()).unwrap_or(false);
+            return popped.or_else(|| Expression::parse(&expression).ok().map(matches));
+        }
+        let Ok(tags) = TagExpression::parse(&expression) else { return popped };
+        let tag = message.tags().unwrap_or_default();
+        let matches = tags.is_all() || tags.tags.iter().any(|wanted| wanted == tag);
+        // Consumers drop a message whose tag has only the hash of a wanted one.
+        let collides = !matches && tags.matches_code(protocol::tags::tags_code(tag));
+        Some(!collides && popped.unwrap_or(matches))
+    }
+}

@@ -1,0 +1,384 @@
+//! A message's story and its redelivery, on two brokers with push consumers and consumers that pop.
+
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use admin::session::Session;
+use admin::story::{self, Redelivery, State, Status, Story};
+use broker::{Broker, Config, Start};
+use client::{
+    Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Delivery, Message, MessageModel,
+    MessageQueue, Producer, ProducerConfig, PushConsumer, SendResult,
+};
+use daemon::Properties;
+use protocol::body::TopicConfig;
+use protocol::header::{
+    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, EndTransactionRequestHeader,
+    PopMessageRequestHeader, PopMessageResponseHeader,
+};
+use protocol::message::decode_all;
+use protocol::message_id::OffsetMessageId;
+use protocol::{RemotingCommand, RequestCode, sys_flag};
+use tempfile::TempDir;
+
+/// Longer than any step takes, unless it hangs.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Brokers `a` and `b` with topic `T`. The tests send to queue 0 of `b`.
+struct Cluster {
+    names: namesrv::NameServer,
+    brokers: Vec<Broker>,
+    session: Session,
+    client: Client,
+    producer: Producer,
+    directory: TempDir,
+}
+
+/// A message that was popped.
+struct Popped {
+    body: String,
+    offset: i64,
+    receipt: String,
+}
+
+async fn start_broker(directory: &TempDir, name: &str, names: &str) -> Broker {
+    let mut keys = Properties::parse(&format!(
+        "brokerName={name}\nnamesrvAddr={names}\nbindAddress=127.0.0.1\nbrokerIP1=127.0.0.1\nlistenPort=0\n\
+         grpcServerPort=0\ndiskSpaceWarningLevelRatio=99\nmappedFileSizeCommitLog=8388608\n\
+         enablePropertyFilter=true\nmessageDelayLevel=1s 1h"
+    ))
+    .unwrap();
+    keys.insert("storePathRootDir", directory.path().join(name).display().to_string());
+    Broker::start(Start::new(Config::parse(&keys).unwrap().0)).await.unwrap()
+}
+
+async fn until<T, E: std::fmt::Display>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let began = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(seen) => assert!(began.elapsed() < WAIT_MAX, "{seen}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let (directory, mut config) = (TempDir::new().unwrap(), namesrv::Config::default());
+        config
+            .update(&Properties::parse("bindAddress=127.0.0.1\nlistenPort=0\nkvConfigPath=kv.json").unwrap())
+            .unwrap();
+        let (runtime, disk) = (runtime::Runtime::system(), Arc::new(disk::MemDisk::new()));
+        let names = namesrv::NameServer::start(config, &runtime, &net::Network::Tcp, disk).unwrap();
+        let address = names.local_addr().to_string();
+        let session = Session::start(Some(&address), None, None);
+        let mut brokers = Vec::new();
+        for name in ["a", "b"] {
+            let broker = start_broker(&directory, name, &address).await;
+            let topic = TopicConfig::new("T", 1, 1, 6);
+            admin::topics::put(&session, &broker.local_addr().to_string(), &topic).await.unwrap();
+            brokers.push(broker);
+        }
+        until(async || session.brokers_of("T").await.ok().filter(|all| all.len() == 2).ok_or("no route"))
+            .await;
+        let client = Client::start(ClientConfig::new(&address)).unwrap();
+        let producer = Producer::start(&client, ProducerConfig::new("PG")).unwrap();
+        Self { names, brokers, session, client, producer, directory }
+    }
+
+    async fn send(&self, message: Message) -> SendResult {
+        self.producer.send_to(message, &MessageQueue::new("T", "b", 0)).await.unwrap()
+    }
+
+    async fn ask(&self, request: RemotingCommand) -> RemotingCommand {
+        self.session.exchange(&self.brokers[1].local_addr().to_string(), request).await.unwrap()
+    }
+
+    async fn story(&self, sent: &SendResult) -> Story {
+        story::by_id(&self.session, None, sent.message_id()).await.unwrap()
+    }
+
+    /// Waits until a group has this state and attempt.
+    async fn reaches(&self, sent: &SendResult, group: &str, state: State, attempt: Option<u32>) {
+        until(async || {
+            let story = self.story(sent).await;
+            let mut groups = story.groups.iter();
+            let is_reached =
+                groups.any(|one| (&*one.group, one.state, one.attempt) == (group, state, attempt));
+            is_reached
+                .then_some(())
+                .ok_or_else(|| format!("expected {state} {attempt:?} for {group}:\n{story}"))
+        })
+        .await;
+    }
+
+    async fn redeliver(&self, sent: &SendResult, group: &str) -> Result<(), String> {
+        let found = story::find(&self.session, Some("T"), sent.message_id()).await.unwrap();
+        match story::redeliver(&self.session, &found, group).await.map_err(|error| error.to_string())? {
+            Redelivery::Done => {}
+            Redelivery::Send { copy, warning } => {
+                assert_eq!(warning, None);
+                self.producer.send(copy).await.unwrap();
+            }
+        }
+        Ok(())
+    }
+
+    fn config(&self, group: &str, tags: &str) -> ConsumerConfig {
+        ConsumerConfig {
+            from_where: ConsumeFromWhere::ConsumeFromFirstOffset,
+            persist: Duration::from_millis(50),
+            rebalance: Duration::from_millis(200),
+            offset_directory: self.directory.path().join("offsets"),
+            ..ConsumerConfig::new(group).subscribe("T", tags)
+        }
+    }
+
+    async fn consumer(
+        &self,
+        config: ConsumerConfig,
+        listen: impl Fn(&Delivery) -> ConsumeOutcome + Send + Sync + 'static,
+    ) -> PushConsumer {
+        let listen = move |delivery: Delivery| std::future::ready(listen(&delivery));
+        PushConsumer::start_concurrent(&self.client, config, listen).await.unwrap()
+    }
+
+    async fn pop(&self, group: &str, sql: &str, order: bool) -> Vec<Popped> {
+        let header = PopMessageRequestHeader {
+            consumer_group: group.into(),
+            topic: "T".into(),
+            max_msg_nums: 32,
+            invisible_time: 600_000,
+            exp_type: Some("SQL92".into()),
+            exp: Some(sql.into()),
+            order,
+            ..PopMessageRequestHeader::default()
+        };
+        let response = self.ask(RemotingCommand::request_with(RequestCode::PopMessage, &header)).await;
+        let messages = decode_all(&response.body).unwrap().into_iter().map(|message| {
+            let PopMessageResponseHeader { pop_time, revive_qid, .. } = response.header().unwrap();
+            let offset = message.queue_offset.cast_signed();
+            let receipt = format!("{offset} {pop_time} 600000 {revive_qid} 0 b 0 {offset}");
+            Popped { body: String::from_utf8_lossy(&message.body).into_owned(), offset, receipt }
+        });
+        messages.collect()
+    }
+
+    async fn acknowledge(&self, group: &str, popped: &Popped) {
+        let header = AckMessageRequestHeader {
+            consumer_group: group.into(),
+            topic: "T".into(),
+            queue_id: 0,
+            extra_info: popped.receipt.as_str().into(),
+            offset: popped.offset,
+        };
+        assert_eq!(self.ask(RemotingCommand::request_with(RequestCode::AckMessage, &header)).await.code, 0);
+    }
+
+    /// Returns a message for its next attempt at once.
+    async fn fail(&self, group: &str, popped: &Popped) {
+        let header = ChangeInvisibleTimeRequestHeader {
+            consumer_group: group.into(),
+            topic: "T".into(),
+            queue_id: 0,
+            extra_info: popped.receipt.as_str().into(),
+            offset: popped.offset,
+            invisible_time: 0,
+            held_by: None,
+        };
+        let request = RemotingCommand::request_with(RequestCode::ChangeMessageInvisibleTime, &header);
+        assert_eq!(self.ask(request).await.code, 0);
+    }
+
+    async fn stop(self) {
+        self.client.stop().await;
+        for broker in self.brokers {
+            broker.stop().await.unwrap();
+        }
+        self.names.stop().await;
+    }
+}
+
+fn bodies(popped: &[Popped]) -> Vec<&str> {
+    popped.iter().map(|message| message.body.as_str()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_push_group_has_its_own_state_and_a_poison_message_is_not_consumed() {
+    let cluster = Cluster::start().await;
+    let sent = cluster.send(Message::new("T", "poison").with_tag("A")).await;
+    let (is_fixed, received) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
+    let (fixed, log) = (Arc::clone(&is_fixed), Arc::clone(&received));
+    let dead = move |_: &Delivery| {
+        if fixed.load(SeqCst) { ConsumeOutcome::Success } else { ConsumeOutcome::Later { delay_level: 1 } }
+    };
+    let good = move |delivery: &Delivery| {
+        log.lock().unwrap().extend(delivery.iter().map(|message| message.topic.clone()));
+        ConsumeOutcome::Success
+    };
+    let stuck = |_: Delivery| std::future::ready(ConsumeOutcome::Later { delay_level: 0 });
+    let broadcast = ConsumerConfig { model: MessageModel::Broadcasting, ..cluster.config("all", "*") };
+    let other_tag = cluster.consumer(cluster.config("other", "B"), |_| ConsumeOutcome::Success).await;
+    let consumers = [
+        cluster.consumer(cluster.config("good", "A"), good).await,
+        cluster.consumer(cluster.config("slow", "*"), |_| ConsumeOutcome::Later { delay_level: 2 }).await,
+        cluster
+            .consumer(ConsumerConfig { reconsume_times_max: 1, ..cluster.config("dead", "*") }, dead)
+            .await,
+        cluster.consumer(broadcast, |_| ConsumeOutcome::Success).await,
+        PushConsumer::start_orderly(&cluster.client, cluster.config("ordered", "*"), stuck).await.unwrap(),
+    ];
+    cluster.reaches(&sent, "good", State::Consumed, None).await;
+    cluster.reaches(&sent, "slow", State::Retrying, Some(2)).await;
+    cluster.reaches(&sent, "dead", State::DeadLettered, Some(2)).await;
+    cluster.reaches(&sent, "all", State::Consumed, None).await;
+    cluster.reaches(&sent, "ordered", State::InFlight, None).await;
+    other_tag.stop().await;
+    cluster.reaches(&sent, "other", State::Filtered, None).await;
+
+    let story = cluster.story(&sent).await;
+    assert!(
+        story.to_string().contains("group slow: retrying (attempt 2): attempt 1 failed; the next is due in ")
+    );
+    // Every copy leads to the same story.
+    for record in &story.records {
+        let of_copy = story::by_id(&cluster.session, None, &record.offset_id).await.unwrap();
+        assert_eq!((&of_copy.records, of_copy.groups.len()), (&story.records, 6), "{}", record.role);
+    }
+    let line = format!("queryMsgById -n {} -t T -i {}", cluster.names.local_addr(), sent.message_id());
+    let printed = tokio::task::spawn_blocking(move || {
+        let mut out = Vec::new();
+        admin::run(&line.split(' ').map(str::to_owned).collect::<Vec<_>>(), &mut out);
+        String::from_utf8(out).unwrap()
+    });
+    let printed = printed.await.unwrap();
+    for track in ["good, trackType=CONSUMED,", "slow, trackType=RETRYING,", "dead, trackType=DEAD_LETTERED,"]
+    {
+        assert!(printed.contains(track), "{printed}");
+    }
+
+    is_fixed.store(true, SeqCst);
+    cluster.redeliver(&sent, "dead").await.unwrap();
+    cluster.reaches(&sent, "dead", State::Consumed, None).await;
+    assert_eq!(*received.lock().unwrap(), ["T"], "no other group gets it");
+    cluster.redeliver(&sent, "good").await.unwrap();
+    until(async || (*received.lock().unwrap() == ["T", "T"]).then_some(()).ok_or("not redelivered")).await;
+    for (group, reason) in [("all", "broadcasting"), ("other", "filter"), ("absent", "does not consume")] {
+        assert!(cluster.redeliver(&sent, group).await.unwrap_err().contains(reason), "{group}");
+    }
+    for consumer in consumers {
+        consumer.stop().await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_popped_message_is_followed_through_its_attempts_and_redelivered_alone() {
+    const SQL: &str = "n > 0";
+    let mut cluster = Cluster::start().await;
+    let mut sent = Vec::new();
+    for (body, n) in [("poison", "1"), ("filtered", "0"), ("good", "2")] {
+        sent.push(cluster.send(Message::new("T", body).with_property("n", n)).await);
+    }
+    let mut popped = cluster.pop("G", SQL, false).await;
+    assert_eq!(bodies(&popped), ["poison", "good"]);
+    cluster.acknowledge("G", &popped[1]).await;
+    let late = cluster.send(Message::new("T", "late").with_property("n", "3")).await;
+    cluster.reaches(&sent[0], "G", State::InFlight, Some(1)).await;
+    cluster.reaches(&sent[1], "G", State::Filtered, None).await;
+    cluster.reaches(&sent[2], "G", State::Consumed, None).await;
+    cluster.reaches(&late, "G", State::Waiting, None).await;
+    assert!(cluster.redeliver(&late, "G").await.unwrap_err().contains("has not acknowledged"));
+    cluster.acknowledge("G", &cluster.pop("G", SQL, false).await[0]).await;
+    cluster.fail("G", &popped[0]).await;
+    cluster.reaches(&sent[0], "G", State::Retrying, Some(2)).await;
+    for _ in 0..16 {
+        popped = until(async || {
+            Some(cluster.pop("G", SQL, false).await).filter(|all| !all.is_empty()).ok_or("none")
+        })
+        .await;
+        cluster.fail("G", &popped[0]).await;
+    }
+    assert!(cluster.pop("G", SQL, false).await.is_empty());
+    cluster.reaches(&sent[0], "G", State::DeadLettered, Some(17)).await;
+    let offsets = Arc::clone(&cluster.brokers[1].parts().offsets);
+    until(async || (offsets.get("G", "T", 0) == Some(4)).then_some(()).ok_or("not committed")).await;
+
+    for popped in cluster.pop("fifo", SQL, true).await {
+        cluster.acknowledge("fifo", &popped).await;
+    }
+    cluster.reaches(&sent[0], "fifo", State::Consumed, None).await;
+    assert!(cluster.redeliver(&sent[0], "fifo").await.unwrap_err().contains("FIFO"));
+
+    cluster.redeliver(&sent[0], "G").await.unwrap();
+    popped = cluster.pop("G", SQL, false).await;
+    assert_eq!(bodies(&popped), ["poison"]);
+    cluster.acknowledge("G", &popped[0]).await;
+    cluster.reaches(&sent[0], "G", State::Consumed, None).await;
+    assert!(cluster.pop("fifo", SQL, true).await.is_empty());
+
+    // A redelivery survives a restart, and the messages after it stay done.
+    cluster.redeliver(&sent[2], "G").await.unwrap();
+    cluster.brokers.pop().unwrap().stop().await.unwrap();
+    cluster
+        .brokers
+        .push(start_broker(&cluster.directory, "b", &cluster.names.local_addr().to_string()).await);
+    popped = cluster.pop("G", SQL, false).await;
+    assert_eq!(bodies(&popped), ["good"]);
+    cluster.acknowledge("G", &popped[0]).await;
+    let offsets = Arc::clone(&cluster.brokers[1].parts().offsets);
+    until(async || (offsets.get("G", "T", 0) == Some(4)).then_some(()).ok_or("not committed")).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn half_and_delayed_messages_are_found_before_consumers_see_them() {
+    let cluster = Cluster::start().await;
+    for (decision, status) in [
+        (sys_flag::TRANSACTION_COMMIT, Status::Committed),
+        (sys_flag::TRANSACTION_ROLLBACK, Status::RolledBack),
+    ] {
+        let half = cluster.send(Message::new("T", "half").with_property("TRAN_MSG", "true")).await;
+        assert_eq!(cluster.story(&half).await.status, Status::TransactionOpen);
+        let position = &half.offset_message_ids[0];
+        let header = EndTransactionRequestHeader {
+            producer_group: "PG".into(),
+            tran_state_table_offset: half.queue_offset.cast_signed(),
+            commit_log_offset: OffsetMessageId::parse(position).unwrap().physical_offset.cast_signed(),
+            commit_or_rollback: decision,
+            ..EndTransactionRequestHeader::default()
+        };
+        assert_eq!(
+            cluster.ask(RemotingCommand::request_with(RequestCode::EndTransaction, &header)).await.code,
+            0
+        );
+        for id in [half.message_id(), position] {
+            assert_eq!(story::by_id(&cluster.session, Some("T"), id).await.unwrap().status, status);
+        }
+    }
+
+    let by_level = cluster.send(Message::new("T", "level").with_delay_level(2)).await;
+    let by_time = cluster.send(Message::new("T", "time").with_delay(Duration::from_secs(7_200))).await;
+    for (sent, hours) in [(&by_level, 1), (&by_time, 2)] {
+        let story = cluster.story(sent).await;
+        let wait_ms = story.due_ms.unwrap() - story.records[0].stored_ms;
+        assert_eq!(
+            (story.status, &*story.topic, (wait_ms + 60_000) / 3_600_000),
+            (Status::Delayed, "T", hours)
+        );
+    }
+    cluster.producer.recall("T", by_time.recall_handle.as_ref().unwrap()).await.unwrap();
+    assert_eq!(cluster.story(&by_time).await.status, Status::Recalled);
+    let soon = cluster.send(Message::new("T", "soon").with_delay_level(1)).await;
+    let story = until(async || {
+        Some(cluster.story(&soon).await).filter(|story| story.status == Status::Stored).ok_or("delayed")
+    })
+    .await;
+    assert_eq!(story.records.iter().map(|record| &*record.role).collect::<Vec<_>>(), ["delayed", "stored"]);
+
+    let unknown = story::by_id(&cluster.session, None, "7F00000100002A9F00000000000FFFFF").await.unwrap_err();
+    assert!(matches!(unknown, admin::AdminError::MessageUnknown { .. }), "{unknown}");
+    cluster.stop().await;
+}
