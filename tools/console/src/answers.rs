@@ -10,10 +10,13 @@ use admin::AdminError;
 use daemon::Properties;
 use parking_lot::Mutex;
 use protocol::ResponseCode;
-use protocol::body::{ConsumeStats, ConsumerConnection, GroupList, TopicRouteData, TopicStatsTable};
+use protocol::body::{
+    ConsumeStats, ConsumerConnection, GroupList, ProducerTableInfo, TopicRouteData, TopicStatsTable,
+};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::refusal::{cause, explained};
 use crate::watch::now_ms;
 
 /// How long a page waits for a broker whose last answer is known.
@@ -28,20 +31,40 @@ pub(crate) fn is_silence(error: &AdminError) -> bool {
         || error.is(ResponseCode::ServiceNotAvailable)
 }
 
-/// The brokers that did not answer, with the time of the answer that is shown for them; 0 if there is none.
+/// The brokers whose part of a page is old or missing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Late(BTreeMap<String, i64>);
+pub(crate) struct Late(BTreeMap<String, Gap>);
+
+/// What a page lacks of one broker. Of two gaps the page shows the lesser in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(untagged)]
+enum Gap {
+    /// The broker refused a request, for this reason.
+    Refused(String),
+    /// The broker did not answer. The time is that of the answer that is shown; 0 if there is none.
+    Since(i64),
+}
 
 impl Late {
     /// Notes that the figures of a broker are from the time `since`.
     pub fn note(&mut self, broker: &str, since: i64) {
-        let oldest = self.0.entry(broker.to_owned()).or_insert(since);
-        *oldest = since.min(*oldest);
+        self.add(broker, Gap::Since(since));
+    }
+
+    /// Notes that a broker refused a request.
+    pub fn refuse(&mut self, broker: &str, error: &AdminError) {
+        self.add(broker, Gap::Refused(explained(error)));
     }
 
     /// Adds what another part of the page noted.
     pub fn extend(&mut self, other: &Self) {
-        other.0.iter().for_each(|(broker, since)| self.note(broker, *since));
+        other.0.iter().for_each(|(broker, gap)| self.add(broker, gap.clone()));
+    }
+
+    fn add(&mut self, broker: &str, gap: Gap) {
+        if self.0.get(broker).is_none_or(|known| gap < *known) {
+            self.0.insert(broker.to_owned(), gap);
+        }
     }
 }
 
@@ -52,6 +75,7 @@ pub(crate) struct LastAnswers {
     pub consumers: Last<GroupList>,
     pub groups: Last<ConsumeStats>,
     pub members: Last<ConsumerConnection>,
+    pub producers: Last<ProducerTableInfo>,
     pub configurations: Last<Properties>,
     /// Routes, from any name server.
     pub routes: Last<TopicRouteData>,
@@ -84,6 +108,12 @@ impl Weigh for ConsumeStats {
 impl Weigh for ConsumerConnection {
     fn weight(&self) -> usize {
         self.connection_set.len() + self.subscription_table.len()
+    }
+}
+
+impl Weigh for ProducerTableInfo {
+    fn weight(&self) -> usize {
+        self.data.values().map(Vec::len).sum()
     }
 }
 
@@ -152,6 +182,10 @@ impl<T: Weigh> Last<T> {
             }
             (Some(Err(error)), _) if !is_silence(&error) => {
                 self.0.lock().remove(&key);
+                // Other refusals say that the broker has no such topic, group or member.
+                if cause(&error).is_some() {
+                    late.refuse(broker, &error);
+                }
                 Err(error)
             }
             (_, Some((since, answer))) => {
@@ -208,7 +242,7 @@ mod tests {
         assert_eq!((first.offset_table.len(), &late), (4, &Late::default()));
         let never = Some(std::future::pending());
         assert_eq!(*last.ask("b", "T", never, &mut late).await.unwrap(), *first);
-        assert!(late.0["b"] > 0);
+        assert!(late.0["b"] > Gap::Since(0));
         let busy = Some(async { Err(refused(ResponseCode::SystemBusy)) });
         assert_eq!(*last.ask("b", "T", busy, &mut late).await.unwrap(), *first);
         let moving = None::<std::future::Ready<_>>;
@@ -218,7 +252,17 @@ mod tests {
         assert!(last.ask("b", "T", deleted, &mut late).await.is_err(), "that is an answer");
         let nothing = None::<std::future::Ready<_>>;
         assert!(last.ask("b", "T", nothing, &mut late).await.is_err());
-        assert_eq!(late.0["b"], 0);
+        assert_eq!(late.0["b"], Gap::Since(0));
+    }
+
+    #[tokio::test]
+    async fn a_page_learns_of_refused_credentials() {
+        let (last, mut late) = (Last::<TopicStatsTable>::default(), Late::default());
+        let (code, remark) = (ResponseCode::NoPermission.number(), auth::AuthError::NoUser.to_string());
+        let refusal = Some(async { Err(AdminError::Refused { peer: "b".to_owned(), code, remark }) });
+        assert!(last.ask("b", "T", refusal, &mut late).await.is_err());
+        late.note("b", 7);
+        assert!(serde_json::to_string(&late).unwrap().starts_with(r#"{"b":"Missing credentials"#));
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use tokio::sync::OnceCell;
 use crate::answers::LastAnswers;
 use crate::error::ConsoleError;
 use crate::pages::{Directory, Readers};
-use crate::watch::Watched;
+use crate::watch::{Watched, now_ms};
 
 /// The console's producer group.
 const PRODUCER_GROUP: &str = "CONSOLE_PRODUCER";
@@ -23,6 +23,10 @@ const ASKED_AT_ONCE: usize = 16;
 pub(crate) struct Console {
     /// The connections to brokers and name servers.
     pub session: Session,
+    /// The user that signs the console's requests; empty if there is none.
+    pub user: String,
+    /// When the console started, in milliseconds since 1970.
+    pub started: i64,
     /// The state of the cluster, as the background work polled it last.
     pub watched: Watched,
     /// Topics and groups with their configuration.
@@ -40,6 +44,8 @@ impl Console {
     /// Must be called on a tokio runtime.
     pub fn start(name_servers: &str, tls: Option<ClientTls>, credentials: Option<Credentials>) -> Arc<Self> {
         Arc::new(Self {
+            user: credentials.as_ref().map_or("", Credentials::access_key).to_owned(),
+            started: now_ms(),
             session: Session::start(Some(name_servers), tls, credentials),
             watched: Watched::default(),
             directory: Directory::default(),

@@ -1,19 +1,22 @@
 //! Errors of the console, and the HTTP status for each.
 
 use admin::AdminError;
+use auth::AuthError;
 use client::ClientError;
 use daemon::DaemonError;
 use hyper::StatusCode;
 use protocol::NameError;
 
+use crate::refusal::explained;
+
 /// An error of the console.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConsoleError {
     /// A broker or name server failed or refused a request.
-    #[error(transparent)]
+    #[error("{}", explained(.0))]
     Admin(#[from] AdminError),
     /// A message could not be sent.
-    #[error(transparent)]
+    #[error("{}", explained(.0))]
     Client(#[from] ClientError),
     /// Configuration, signals, the port.
     #[error(transparent)]
@@ -87,16 +90,73 @@ pub(crate) enum ConsoleError {
     /// Name or password is wrong.
     #[error("wrong user name or password")]
     WrongPassword,
+    /// The user name has used up its attempts. The password was not checked.
+    #[error("too many failed sign-ins for this user name; try again in {seconds} s")]
+    TooManyAttempts {
+        /// The time until its next attempt.
+        seconds: u64,
+    },
+    /// Every broker has a user with this name.
+    #[error("user {name} already exists")]
+    UserExists {
+        /// The name.
+        name: String,
+    },
+    /// The change would lock the console out.
+    #[error(
+        "the console signs its requests as {name}, and would lose its access: make this change with mqadmin"
+    )]
+    OwnUser {
+        /// The name.
+        name: String,
+    },
+    /// The resource of a permission cannot be parsed.
+    #[error(
+        "invalid resource {resource:?}: use one such as Topic:orders, Group:shop-*, Cluster:DefaultCluster or *"
+    )]
+    Resource {
+        /// What was given.
+        resource: String,
+    },
+    /// Another part of a permission is invalid.
+    #[error("invalid permission: {0}")]
+    Permission(AuthError),
+    /// There is no broker to which a change could go.
+    #[error("no broker is registered with the name servers")]
+    NoBroker,
+    /// A change did not reach every broker.
+    #[error("the change failed on {}{}: {reason}", .failed.join(", "), rest(.applied))]
+    Incomplete {
+        /// The brokers that have it.
+        applied: Vec<String>,
+        /// The others.
+        failed: Vec<String>,
+        /// The error of the first of these.
+        reason: String,
+    },
     /// This user, or this console, is read-only.
     #[error("the console is read-only, or this user may not make changes")]
     ReadOnly,
+}
+
+fn rest(applied: &[String]) -> String {
+    if applied.is_empty() {
+        String::new()
+    } else {
+        format!(" (it was applied on {}; repeat it)", applied.join(", "))
+    }
 }
 
 impl ConsoleError {
     /// The status of the answer.
     pub fn status(&self) -> StatusCode {
         match self {
-            Self::Admin(_) | Self::Client(_) => StatusCode::BAD_GATEWAY,
+            Self::Admin(_) | Self::Client(_) | Self::NoBroker | Self::Incomplete { .. } => {
+                StatusCode::BAD_GATEWAY
+            }
+            Self::TooManyAttempts { .. } => StatusCode::TOO_MANY_REQUESTS,
+            Self::UserExists { .. } | Self::OwnUser { .. } => StatusCode::CONFLICT,
+            Self::Resource { .. } | Self::Permission(_) => StatusCode::BAD_REQUEST,
             Self::Busy => StatusCode::SERVICE_UNAVAILABLE,
             Self::NoSuchPath { .. } | Self::Unknown { .. } => StatusCode::NOT_FOUND,
             Self::Name(_) | Self::Value { .. } | Self::Body(_) => StatusCode::BAD_REQUEST,

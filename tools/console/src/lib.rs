@@ -12,9 +12,10 @@ mod console;
 mod error;
 mod http;
 mod pages;
+mod refusal;
 #[cfg(test)]
 mod test_server;
 mod watch;
 
-pub use command::run_command;
-pub use config::ConsoleKeys;
+pub use crate::command::run_command;
+pub use crate::config::ConsoleKeys;

@@ -55,7 +55,7 @@ export function chart({ points, names, marks = [], spanMs = 2 * 60000, show = ra
         seen.map((mark) => svg("path", { class: "mark", d: `M${x(mark.at).toFixed(1)} 0V${HIGH}` }, svg("title", {}, mark.text)))),
       h("span", { class: "tick", style: { top: "0" } }, show(top)),
       h("span", { class: "tick", style: { top: "50%" } }, show(top / 2)),
-      seen.slice(-3).map((mark) => h("span", { class: x(mark.at) > WIDE * 0.7 ? "flag is-left" : "flag", style: { left: `${x(mark.at) / 10}%` } }, mark.text)),
+      seen.slice(-3).map((mark, row) => h("span", { class: x(mark.at) > WIDE / 2 ? "flag is-left" : "flag", style: { left: `${x(mark.at) / 10}%`, top: `${2 + row * 16}px` } }, mark.text)),
       h("div", { class: "pointer", "data-keep": "" })),
     h("div", { class: "times" }, [0, 1, 2, 3].map((part) => h("span", {}, clock(first + ((last - first) * part) / 3, last - first < 600000)))));
 }

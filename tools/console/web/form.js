@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 /**
  * Opens a dialog. A field is `{name, label, value, kind, options, hint, required}`; `run` gets the values, and its error is
  * shown where it was caused. With `danger` the button warns, and with `repeat` a name has to be typed first.
+ * @param {{title: string, text?: unknown, fields?: object[], label?: string, danger?: boolean, repeat?: string, run: (values: Record<string, any>) => Promise<void>}} dialog
  */
 export function form({ title, text, fields = [], label = "Save", danger = false, repeat, run }) {
   const problem = h("p", { class: "problem", role: "alert" });
@@ -13,6 +14,7 @@ export function form({ title, text, fields = [], label = "Save", danger = false,
   const read = (data) => Object.fromEntries(all.map(({ name, kind }) => {
     const value = data.get(name);
     if (kind === "check") return [name, value !== null];
+    if (kind === "checks") return [name, data.getAll(name)];
     return [name, kind === "number" ? Number(value) : value];
   }));
   const dialog = h("dialog", { onclose: () => dialog.remove(), "aria-label": title },
@@ -43,7 +45,12 @@ export function form({ title, text, fields = [], label = "Save", danger = false,
 }
 
 function field({ name, label, value = "", kind = "text", options, hint, required }) {
-  const shared = { name, required, autocomplete: "off", spellcheck: "false" };
+  // Browsers ignore "off" for a password, and would fill in the one of the console's own sign-in.
+  const shared = { name, required, autocomplete: kind === "password" ? "new-password" : "off", spellcheck: "false" };
+  if (kind === "checks") {
+    const box = (option) => h("label", { class: "check" }, h("input", { name, type: "checkbox", value: option, checked: value.includes(option) }), ` ${option}`);
+    return h("fieldset", {}, h("legend", {}, label), options.map(box), hint && h("small", {}, hint));
+  }
   if (kind === "check") {
     return h("label", { class: "check" }, h("input", { ...shared, type: "checkbox", checked: Boolean(value) }), ` ${label}`, hint && h("small", {}, hint));
   }

@@ -9,25 +9,32 @@ import { to } from "./parts.js";
 import { Refused, ask, order } from "./server.js";
 import { span } from "./text.js";
 import configuration from "./pages/configuration.js";
+import consumers from "./pages/consumers.js";
 import deadLetters from "./pages/dead_letters.js";
 import group from "./pages/group.js";
 import groups from "./pages/groups.js";
 import message from "./pages/message.js";
 import messages from "./pages/messages.js";
 import overview from "./pages/overview.js";
+import producers from "./pages/producers.js";
 import reset from "./pages/reset.js";
 import topic from "./pages/topic.js";
 import topics from "./pages/topics.js";
+import user from "./pages/user.js";
+import users from "./pages/users.js";
 
-const PAGES = { "": overview, topics, topic, groups, group, reset, messages, message, "dead-letters": deadLetters, configuration };
+const PAGES = { "": overview, topics, topic, groups, group, reset, messages, message, "dead-letters": deadLetters, configuration, consumers, producers, users, user };
 
 /** Address, key after `g`, name, and the pages that belong to it. */
 const PLACES = [
   ["", "o", "Overview", []],
   ["topics", "t", "Topics", ["topic"]],
   ["groups", "c", "Consumer groups", ["group", "reset"]],
+  ["consumers", "n", "Consumers", []],
+  ["producers", "p", "Producers", []],
   ["messages", "m", "Messages", ["message"]],
   ["dead-letters", "d", "Dead letters", []],
+  ["users", "u", "Users", ["user"]],
   ["configuration", "s", "Configuration", []],
 ];
 
@@ -45,7 +52,7 @@ function route() {
   const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
   const [name, ...parts] = path.split("/").map(decodeURIComponent);
   return {
-    name, parts, values: Object.fromEntries(new URLSearchParams(query)), mayChange: session.may_change,
+    name, parts, values: Object.fromEntries(new URLSearchParams(query)), mayChange: session.may_change, started: session.started,
     /** Changes values of the address without a new page in the history. */
     set: (values) => {
       const kept = Object.entries({ ...route().values, ...values }).filter(([, value]) => value);

@@ -1,6 +1,7 @@
 //! Requests of browsers: the server, the rules for requests, and the files of the pages.
 
 mod answer;
+mod attempts;
 mod browsers;
 mod gate;
 mod hurried;

@@ -19,6 +19,7 @@ use hyper::{Method, Request};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use net::{Accepted, Acceptor, Network, Stream};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
@@ -38,7 +39,7 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 const SIGN_IN_BYTES_MAX: usize = 4 << 10;
 /// The longest head, and what is read at a time.
 const BUFFER_BYTES: usize = 64 << 10;
-/// The delay before the answer to a wrong password, which slows down guessing.
+/// The delay before the response to a refused sign-in.
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
 
 /// A listening console; it stops with the [`Tasks`] that own it.
@@ -167,9 +168,11 @@ impl Desk {
         let outcome = pages::change(&self.console, order, &body).await;
         // The log names the user and the change, whether it succeeded or not.
         match &outcome {
-            Ok(_) => tracing::info!(user = user.name, order, body = %shortened(&body), "change succeeded"),
+            Ok(_) => {
+                tracing::info!(user = user.name, order, body = %logged(order, &body), "change succeeded")
+            }
             Err(error) => {
-                tracing::warn!(user = user.name, order, body = %shortened(&body), %error, "change failed")
+                tracing::warn!(user = user.name, order, body = %logged(order, &body), %error, "change failed")
             }
         }
         Ok(answer::json(outcome?))
@@ -182,6 +185,8 @@ impl Desk {
             may_change: bool,
             has_users: bool,
             version: &'static str,
+            /// When the console started: its charts and events begin there.
+            started: i64,
         }
         let user = self.gate.user(request.headers(), Instant::now())?;
         let has_users = self.gate.users().is_some();
@@ -190,6 +195,7 @@ impl Desk {
             may_change: user.may_change,
             has_users,
             version: env!("CARGO_PKG_VERSION"),
+            started: self.console.started,
         })
         .map(answer::json)
     }
@@ -205,8 +211,11 @@ impl Desk {
         match users.sign_in(&given.name, &given.password, Instant::now()) {
             Ok(token) => Ok(answer::with_cookie(answer::json(b"{}".to_vec()), &self.gate.cookie(&token))),
             Err(error) => {
+                // Logged before the pause, which a client can end by closing its connection.
+                if !matches!(error, ConsoleError::TooManyAttempts { .. }) {
+                    tracing::warn!(name = given.name, %error, "sign-in refused");
+                }
                 tokio::time::sleep(WRONG_PASSWORD_PAUSE).await;
-                tracing::warn!(name = given.name, %error, "sign-in refused");
                 Err(error)
             }
         }
@@ -240,10 +249,16 @@ async fn body(
     }
 }
 
-/// The beginning of a body, enough to recognise the change in the log.
-fn shortened(body: &[u8]) -> String {
+/// The beginning of a body, enough to recognise the change in the log, without a user's password.
+fn logged(order: &str, body: &[u8]) -> String {
     const CHARS_MAX: usize = 200;
-    String::from_utf8_lossy(body).chars().take(CHARS_MAX).collect()
+    let shortened = |text: &str| text.chars().take(CHARS_MAX).collect();
+    if !order.starts_with("user") {
+        return shortened(&String::from_utf8_lossy(body));
+    }
+    let Ok(Value::Object(mut fields)) = serde_json::from_slice(body) else { return String::new() };
+    fields.entry("password").and_modify(|password| *password = "******".into());
+    shortened(&Value::Object(fields).to_string())
 }
 
 #[cfg(test)]
@@ -255,6 +270,16 @@ mod tests {
 
     use super::*;
     use crate::http::browsers::BROWSERS_MAX;
+
+    #[test]
+    fn the_log_has_no_password() {
+        assert_eq!(
+            logged("user", br#"{"name":"ann","password":"secret"}"#),
+            r#"{"name":"ann","password":"******"}"#
+        );
+        assert_eq!(logged("user/create", br#"{"name":"ann","password":"secret"#), "");
+        assert_eq!(logged("topic", br#"{"name":"t"}"#), r#"{"name":"t"}"#);
+    }
 
     #[tokio::test]
     async fn a_sign_in_of_more_than_a_few_kib_is_refused_before_it_is_read() {

@@ -2,8 +2,9 @@
 //!
 //! The file has the format of RocketMQ's dashboard: `name=password` for a user who may only read, `name=password,1` for one who may change
 //! things. Always true: a session's token is 128 random bits from the system, a session ends after half a day, and there are at most a
-//! thousand.
+//! thousand. Failed sign-ins end no session.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{Read, Write};
@@ -15,10 +16,11 @@ use daemon::Properties;
 use parking_lot::Mutex;
 
 use crate::error::ConsoleError;
+use crate::http::attempts::Attempts;
 
 /// How long a session lasts.
 const SESSION_MAX: Duration = Duration::from_secs(12 * 3600);
-/// Sessions at the same time. One more ends the oldest.
+/// Sessions at the same time. One more ends the oldest of the user who has the most.
 const SESSIONS_MAX: usize = 1000;
 
 /// A user who has signed in.
@@ -35,6 +37,7 @@ pub(crate) struct User {
 pub(crate) struct Users {
     known: BTreeMap<String, (String, bool)>,
     sessions: Mutex<BTreeMap<String, (User, Instant)>>,
+    attempts: Mutex<Attempts>,
 }
 
 impl Users {
@@ -72,26 +75,46 @@ impl Users {
             let is_used = !name.is_empty() && !password.is_empty();
             is_used.then(|| (name.to_owned(), (password.to_owned(), role.trim() == "1")))
         };
-        Self { known: file.iter().filter_map(user).collect(), sessions: Mutex::default() }
+        Self {
+            known: file.iter().filter_map(user).collect(),
+            sessions: Mutex::default(),
+            attempts: Mutex::default(),
+        }
     }
 
     /// Starts a session for a user, and returns its token.
     pub fn sign_in(&self, name: &str, password: &str, now: Instant) -> Result<String, ConsoleError> {
-        // An unknown name takes as long as a wrong password.
-        let nobody = (String::new(), false);
-        let (known, may_change) = self.known.get(name).unwrap_or(&nobody);
-        if !is_same(known.as_bytes(), password.as_bytes()) || known.is_empty() {
-            return Err(ConsoleError::WrongPassword);
-        }
+        let may_change = self.check(name, password, now)?;
         let token = token().map_err(ConsoleError::Threads)?;
         let mut sessions = self.sessions.lock();
         sessions.retain(|_, (_, since)| now.duration_since(*since) < SESSION_MAX);
         if sessions.len() >= SESSIONS_MAX {
-            let oldest = sessions.iter().min_by_key(|(_, (_, since))| *since).map(|(token, _)| token.clone());
-            oldest.map(|token| sessions.remove(&token));
+            let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+            sessions.values().for_each(|(user, _)| *counts.entry(&user.name).or_default() += 1);
+            let oldest = sessions
+                .iter()
+                .min_by_key(|(_, (user, since))| (Reverse(counts[user.name.as_str()]), *since));
+            oldest.map(|(token, _)| token.clone()).map(|token| sessions.remove(&token));
         }
-        sessions.insert(token.clone(), (User { name: name.to_owned(), may_change: *may_change }, now));
+        sessions.insert(token.clone(), (User { name: name.to_owned(), may_change }, now));
         Ok(token)
+    }
+
+    /// Checks a password if the name has an attempt left, and returns whether the user may change things.
+    fn check(&self, name: &str, password: &str, now: Instant) -> Result<bool, ConsoleError> {
+        // Held until the failure is recorded, so that parallel requests cannot share an attempt.
+        let mut attempts = self.attempts.lock();
+        if let Some(wait) = attempts.wait(name, now) {
+            return Err(ConsoleError::TooManyAttempts { seconds: wait.as_secs() + 1 });
+        }
+        // An unknown name takes as long as a wrong password.
+        let unknown = (String::new(), false);
+        let (known, may_change) = self.known.get(name).unwrap_or(&unknown);
+        if !is_same(known.as_bytes(), password.as_bytes()) || known.is_empty() {
+            attempts.fail(name, !known.is_empty(), now);
+            return Err(ConsoleError::WrongPassword);
+        }
+        Ok(*may_change)
     }
 
     /// The user whose session has this token.
@@ -124,6 +147,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+    use crate::http::attempts::{BURST, INTERVAL};
 
     fn users() -> Users {
         Users::of(&Properties::parse("# people\nann=se,cret,1\nbob=look\nempty=\n").unwrap())
@@ -160,11 +184,34 @@ mod tests {
     #[test]
     fn there_is_an_end_to_sessions() {
         let (users, now) = (users(), Instant::now());
+        let of_another = users.sign_in("ann", "se,cret", now).unwrap();
         let first = users.sign_in("bob", "look", now).unwrap();
         for _ in 0..SESSIONS_MAX {
             users.sign_in("bob", "look", now + Duration::from_secs(1)).unwrap();
         }
         assert_eq!(users.signed_in(&first, now), None);
+        assert!(users.signed_in(&of_another, now).is_some());
         assert_eq!(users.sessions.lock().len(), SESSIONS_MAX);
+    }
+
+    #[test]
+    fn parallel_guesses_share_one_limit_and_end_no_session() {
+        let (users, now) = (users(), Instant::now());
+        let token = users.sign_in("ann", "se,cret", now).unwrap();
+        for name in ["ann", "no such user"] {
+            let guess = || {
+                (0..50)
+                    .filter(|_| matches!(users.sign_in(name, "guess", now), Err(ConsoleError::WrongPassword)))
+                    .count()
+            };
+            let checked: usize = std::thread::scope(|scope| {
+                [(); 8].map(|()| scope.spawn(guess)).into_iter().map(|thread| thread.join().unwrap()).sum()
+            });
+            assert_eq!(checked, BURST as usize, "{name}");
+        }
+        assert!(matches!(users.sign_in("ann", "se,cret", now), Err(ConsoleError::TooManyAttempts { .. })));
+        assert!(users.signed_in(&token, now).is_some());
+        assert!(users.sign_in("bob", "look", now).is_ok());
+        assert!(users.sign_in("ann", "se,cret", now + INTERVAL).is_ok());
     }
 }

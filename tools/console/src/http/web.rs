@@ -38,6 +38,11 @@ files! {
     "pages/message.js" SCRIPT,
     "pages/dead_letters.js" SCRIPT,
     "pages/configuration.js" SCRIPT,
+    "pages/members.js" SCRIPT,
+    "pages/consumers.js" SCRIPT,
+    "pages/producers.js" SCRIPT,
+    "pages/users.js" SCRIPT,
+    "pages/user.js" SCRIPT,
 }
 
 /// The file at a path; `known` is the tag of the one that the browser has.

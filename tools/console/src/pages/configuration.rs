@@ -10,9 +10,7 @@ use serde::Serialize;
 
 use crate::answers::Late;
 use crate::console::{Console, ask_all};
-
-/// RocketMQ's keys with their defaults, as `mqbroker -p` prints them.
-const DEFAULTS: &str = include_str!("defaults.properties");
+use crate::pages::defaults::defaults;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Configuration {
@@ -28,17 +26,21 @@ struct Replica {
     broker: String,
     name: String,
     address: String,
+    /// Whether it is RocketMQ's broker, whose defaults are not all ours.
+    is_foreign: bool,
 }
 
 /// One key everywhere.
 #[derive(Debug, PartialEq, Serialize)]
 struct Key {
     name: String,
-    /// `None` for a key that this version does not know: newer and older versions have others.
+    /// `None` if it is unknown: other versions have other keys, and some defaults depend on the broker's host.
     default: Option<String>,
     /// The value in each process; `None` where a process does not have the key.
     values: Vec<Option<String>>,
-    /// Whether one of them has another value than the default.
+    /// The default in each process: some follow from other settings.
+    defaults: Vec<Option<String>>,
+    /// Whether one of them has another value than its default.
     is_changed: bool,
     /// Whether they differ among each other.
     is_mixed: bool,
@@ -48,10 +50,12 @@ pub(super) async fn show(console: &Console) -> Configuration {
     let view = console.watched.cluster.read().clone();
     let mut replicas = Vec::new();
     for broker in &view.brokers {
-        replicas.extend(broker.replicas.iter().filter(|replica| replica.is_alive).map(|replica| Replica {
+        let listed = broker.replicas.iter().filter(|replica| replica.listed_id.is_some());
+        replicas.extend(listed.map(|replica| Replica {
             broker: broker.name.clone(),
             name: replica.name.clone(),
             address: replica.address.clone(),
+            is_foreign: replica.version.starts_with('V'),
         }));
     }
     let asked = replicas
@@ -67,16 +71,18 @@ pub(super) async fn show(console: &Console) -> Configuration {
     let (answers, all_late): (Vec<Arc<Properties>>, Vec<Late>) = answers.await.into_iter().unzip();
     let mut late = Late::default();
     all_late.iter().for_each(|one| late.extend(one));
-    Configuration { replicas, keys: keys(&answers, &Properties::parse(DEFAULTS).unwrap_or_default()), late }
+    let all = replicas.iter().zip(&answers);
+    let defaults: Vec<Properties> = all.map(|(replica, values)| defaults(&replica.address, values)).collect();
+    Configuration { replicas, keys: keys(&answers, &defaults), late }
 }
 
-async fn configuration_at(console: &Console, address: &str) -> Result<Properties, AdminError> {
+pub(super) async fn configuration_at(console: &Console, address: &str) -> Result<Properties, AdminError> {
     let answer = console.session.ask(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
     // A configuration that cannot be parsed is shown as a broker without values.
     Ok(Properties::parse_bytes(&answer.body).unwrap_or_default())
 }
 
-fn keys(all: &[Arc<Properties>], defaults: &Properties) -> Vec<Key> {
+fn keys(all: &[Arc<Properties>], defaults: &[Properties]) -> Vec<Key> {
     let mut table: BTreeMap<&str, Vec<Option<String>>> = BTreeMap::new();
     for (place, one) in all.iter().enumerate() {
         for (name, value) in one.iter() {
@@ -84,13 +90,18 @@ fn keys(all: &[Arc<Properties>], defaults: &Properties) -> Vec<Key> {
         }
     }
     let key = |(name, values): (&str, Vec<Option<String>>)| {
-        let default = defaults.get(name).map(str::to_owned);
+        let defaults: Vec<_> =
+            defaults.iter().map(|defaults| defaults.get(name).map(str::to_owned)).collect();
         let present = || values.iter().flatten();
         Key {
             name: name.to_owned(),
-            is_changed: default.as_ref().is_some_and(|default| present().any(|value| value != default)),
+            is_changed: values
+                .iter()
+                .zip(&defaults)
+                .any(|pair| matches!(pair, (Some(value), Some(default)) if value != default)),
             is_mixed: present().any(|value| Some(value) != present().next()),
-            default,
+            default: defaults.iter().flatten().next().cloned(),
+            defaults,
             values,
         }
     };
@@ -105,15 +116,10 @@ mod tests {
     fn what_was_changed_and_what_differs_are_two_things() {
         let parse = |text: &str| Arc::new(Properties::parse(text).unwrap());
         let all = [parse("a=1\nb=2\nc=3\n"), parse("a=1\nb=4\n")];
-        let keys = keys(&all, &parse("a=0\nb=2\n"));
+        let keys = keys(&all, &[(); 2].map(|()| Properties::parse("a=0\nb=2\n").unwrap()));
         let marks: Vec<_> =
             keys.iter().map(|key| (key.name.as_str(), key.is_changed, key.is_mixed)).collect();
         assert_eq!(marks, [("a", true, false), ("b", true, true), ("c", false, false)]);
         assert_eq!(keys[2].values, [Some("3".to_owned()), None]);
-    }
-
-    #[test]
-    fn the_defaults_can_be_read() {
-        assert!(Properties::parse(DEFAULTS).unwrap().get("brokerPermission").is_some());
     }
 }

@@ -158,15 +158,22 @@ fn take<'a, C: Clone>(
     answers: impl Iterator<Item = (&'a String, Option<Result<BTreeMap<String, C>, AdminError>>)>,
     now: i64,
 ) -> Result<List<C>, AdminError> {
-    let (mut late, mut listed) = (Late::default(), Vec::new());
+    let (mut late, mut listed, mut failure) = (Late::default(), Vec::new(), None);
     for (broker, answer) in answers {
         listed.push(broker);
-        match answer {
-            Some(Ok(part)) => drop(parts.insert(broker.clone(), (now, part))),
-            Some(Err(error)) if !is_silence(&error) => return Err(error),
-            Some(Err(error)) if parts.is_empty() => return Err(error),
+        match &answer {
+            Some(Ok(_)) => {}
+            Some(Err(error)) if !is_silence(error) => late.refuse(broker, error),
             _ => late.note(broker, parts.get(broker).map_or(0, |(at, _)| *at)),
         }
+        match answer {
+            Some(Ok(part)) => drop(parts.insert(broker.clone(), (now, part))),
+            Some(Err(error)) => failure = Some(error),
+            None => {}
+        }
+    }
+    if let Some(error) = failure.filter(|_| parts.is_empty()) {
+        return Err(error);
     }
     parts.retain(|broker, (at, _)| listed.contains(&broker) || now - *at < REMEMBERED_MS);
     let mut all: BTreeMap<&String, BTreeMap<String, C>> = BTreeMap::new();

@@ -2,25 +2,22 @@
 //!
 //! Always true: a change applies to each broker's current configuration, and only to the values that the request names.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use admin::groups;
-use protocol::body::{Body, Connection, ConsumerConnection, MessageQueue, SubscriptionGroupConfig};
+use protocol::body::{Body, SubscriptionGroupConfig};
 use protocol::header::DeleteSubscriptionGroupRequestHeader;
 use protocol::{RemotingCommand, RequestCode, topic};
 use serde::{Deserialize, Serialize};
 
 use crate::answers::Late;
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::directory::groups_at;
+use crate::pages::members::{self, Members};
 use crate::pages::topic::Named;
+use crate::pages::topics::stats_of;
 use crate::watch::{GroupView, Point};
-
-/// A member that takes longer to send its running info is shown without its queues.
-const MEMBER_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Serialize)]
 pub(super) struct Group {
@@ -32,16 +29,13 @@ pub(super) struct Group {
     retry_queues: i32,
     /// What can be changed, by broker: they may differ.
     brokers: BTreeMap<String, Settings>,
-    /// `CLUSTERING` or `BROADCASTING`; empty while no member is connected.
-    model: String,
-    /// Topics and expressions, as the members subscribe.
-    subscriptions: BTreeMap<String, String>,
     view: Option<GroupView>,
     /// Lag and rate: the last quarter of an hour, and the last day.
     recent: Vec<Point>,
     day: Vec<Point>,
     queues: Vec<Queue>,
-    members: Vec<Member>,
+    #[serde(flatten)]
+    members: Members,
     /// Dead letters.
     dead: i64,
     /// The brokers whose part is old or missing.
@@ -83,31 +77,20 @@ struct Queue {
     member: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
-struct Member {
-    id: String,
-    address: String,
-    language: String,
-    version: i32,
-    /// The number of its queues; `None` when it did not answer.
-    queues: Option<usize>,
-}
-
 pub(super) async fn show(console: &Console, name: &str) -> Result<Group, ConsoleError> {
     let session = &console.session;
     let list = console.directory.groups(session).await?;
     let unknown = || ConsoleError::Unknown { what: "group", name: name.to_owned() };
     let known = list.find(name).ok_or_else(unknown)?;
     let masters = console.directory.masters(session).await?;
-    let (mut queues, mut connection) = (Vec::new(), Arc::new(ConsumerConnection::default()));
-    let mut held: BTreeMap<MessageQueue, String> = BTreeMap::new();
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    let mut late = Late::default();
+    let mut late = list.late.clone();
     // The brokers that have the group, those without a master at the moment too.
-    let brokers: BTreeSet<&String> = masters.keys().chain(known.at.keys()).collect();
-    for broker in brokers {
-        let address = masters.get(broker);
-        let asked = address.map(|address| groups::stats_at(session, address, name, None));
+    let brokers =
+        masters.keys().chain(known.at.keys()).map(|broker| (broker.clone(), masters.get(broker).cloned()));
+    let brokers: BTreeMap<String, Option<String>> = brokers.collect();
+    let (members, mut queues) = (members::of(console, name, &brokers, &mut late).await, Vec::new());
+    for (broker, address) in &brokers {
+        let asked = address.as_ref().map(|address| groups::stats_at(session, address, name, None));
         // An error of one broker does not hide the answers of the others.
         if let Ok(stats) = console.answers.groups.ask(broker, name, asked, &mut late).await {
             queues.extend(stats.offset_table.iter().map(|(queue, offsets)| Queue {
@@ -118,34 +101,15 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Group, Console
                 consumed: offsets.consumer_offset,
                 lag: offsets.lag().max(0),
                 consumed_to: offsets.last_timestamp,
-                member: None,
+                member: members.assigned.get(queue).cloned(),
             }));
         }
-        let asked = address.map(|address| groups::connection_at(session, address, name));
-        let Ok(here) = console.answers.members.ask(broker, name, asked, &mut late).await else { continue };
-        if let Some(address) = address {
-            let ids = here.connection_set.iter().map(|member| member.client_id.clone());
-            let answers =
-                ask_all(ids.filter(|id| !counts.contains_key(id)), |id| held_by(console, address, name, id))
-                    .await;
-            for (id, queues) in answers.into_iter().flatten() {
-                counts.insert(id.clone(), queues.len());
-                held.extend(queues.into_iter().map(|queue| (queue, id.clone())));
-            }
-        }
-        if here.connection_set.len() > connection.connection_set.len() {
-            connection = here;
-        }
-    }
-    for queue in &mut queues {
-        let key = MessageQueue::new(queue.topic.as_str(), queue.broker.as_str(), queue.id);
-        queue.member = held.get(&key).cloned();
     }
     let (view, series) = console.watched.groups.get(name).unzip();
     let series = series.unwrap_or_default();
-    let dead = queues.iter().filter(|queue| topic::is_dlq(&queue.topic)).map(|queue| queue.end).sum();
+    let dead = dead_letters(console, name).await;
     queues.retain(|queue| !topic::is_dlq(&queue.topic));
-    let (config, connection) = (known.config(), Arc::unwrap_or_clone(connection));
+    let config = known.config();
     Ok(Group {
         name: name.to_owned(),
         is_enabled: config.consume_enable,
@@ -154,42 +118,24 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Group, Console
         retry_max: config.retry_max_times,
         retry_queues: config.retry_queue_nums,
         brokers: known.at.iter().map(|(broker, config)| (broker.clone(), Settings::of(config))).collect(),
-        model: connection.message_model.map_or_else(String::new, |model| model.name().to_owned()),
-        subscriptions: connection
-            .subscription_table
-            .into_iter()
-            .map(|(topic, data)| (topic, data.sub_string))
-            .collect(),
         view,
         recent: series.fine(),
         day: series.day(),
         queues,
-        members: connection.connection_set.into_iter().map(|one| member(one, &counts)).collect(),
+        members,
         dead,
         late,
     })
 }
 
-/// The queues that a member has, asked through a broker that it is connected to.
-async fn held_by(
-    console: &Console,
-    address: &str,
-    group: &str,
-    id: String,
-) -> Option<(String, Vec<MessageQueue>)> {
-    let info = groups::running_info(&console.session, address, group, &id, false);
-    let info = tokio::time::timeout(MEMBER_MAX, info).await.ok()?.ok()?;
-    Some((id, info.mq_table.into_keys().collect()))
-}
-
-fn member(connection: Connection, counts: &BTreeMap<String, usize>) -> Member {
-    Member {
-        queues: counts.get(&connection.client_id).copied(),
-        id: connection.client_id,
-        address: connection.client_addr,
-        language: format!("{:?}", connection.language),
-        version: connection.version,
-    }
+/// The number of messages in a group's dead-letter topic.
+async fn dead_letters(console: &Console, group: &str) -> i64 {
+    let name = topic::dlq_topic(group);
+    let known = console.directory.topics(&console.session).await.ok().and_then(|list| list.find(&name));
+    let brokers: Vec<String> = known.into_iter().flat_map(|known| known.at.into_keys()).collect();
+    let (stats, _) = stats_of(console, &name, &brokers).await;
+    let queues = stats.iter().flat_map(|(_, stats)| stats.offset_table.values());
+    queues.map(|queue| queue.max_offset - queue.min_offset).sum()
 }
 
 /// The changes of a group that a page requests.

@@ -1,19 +1,25 @@
 //! The requests of each page and their answers, as JSON. `show` never changes anything, and every change goes through `change`.
 
+mod clients;
 mod configuration;
 mod consumption;
 mod dead_letters;
+mod defaults;
 mod directory;
 mod group;
 mod groups;
 mod listing;
+mod members;
 mod message_view;
 mod messages;
 mod overview;
 mod reset;
 mod topic;
 mod topics;
+mod user_changes;
+mod users;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -26,6 +32,7 @@ use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
+use crate::pages::directory::Masters;
 use crate::watch::now_ms;
 
 /// Rows of a table in one answer at most.
@@ -51,6 +58,10 @@ pub(crate) async fn show(
         "search" => json(&messages::find(console, values).await?),
         "message" => json(&messages::show(console, values).await?),
         "dead-letters" => json(&dead_letters::groups(console, values).await?),
+        "consumers" => json(&clients::consumers(console, values).await?),
+        "producers" => json(&clients::producers(console, values).await?),
+        "users" => json(&users::list(console, values).await?),
+        "user" => json(&users::show(console, values.need("name")?).await?),
         "configuration" => json(&configuration::show(console).await),
         _ => Err(ConsoleError::NoSuchPath { path: what.to_owned() }),
     }
@@ -70,6 +81,11 @@ pub(crate) async fn change(
         "reset" => json(&reset::reset(console, read(body)?).await?),
         "send" => json(&messages::send(console, read(body)?).await?),
         "dead-letters/send-again" => json(&dead_letters::send_again(console, read(body)?).await?),
+        "user/create" => json(&user_changes::create(console, read(body)?).await?),
+        "user" => json(&user_changes::update(console, read(body)?).await?),
+        "user/delete" => json(&user_changes::delete(console, read(body)?).await?),
+        "permission" => json(&user_changes::grant(console, read(body)?).await?),
+        "permission/delete" => json(&user_changes::revoke(console, read(body)?).await?),
         "leader" => json(&overview::transfer_leader(console, read(body)?).await?),
         _ => Err(ConsoleError::NoSuchPath { path: order.to_owned() }),
     };
@@ -86,6 +102,13 @@ pub(crate) fn json(value: &impl Serialize) -> Result<Vec<u8>, ConsoleError> {
 /// Parses a value from JSON.
 pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ConsoleError> {
     serde_json::from_slice(body).map_err(|error| ConsoleError::Body(error.to_string()))
+}
+
+/// Every broker name with its master's address, also those that have no master at the moment.
+fn all_brokers(console: &Console, masters: &Masters) -> BTreeMap<String, Option<String>> {
+    let view = console.watched.cluster.read().clone();
+    let names = view.brokers.iter().map(|broker| &broker.name).chain(masters.keys());
+    names.map(|name| (name.clone(), masters.get(name).cloned())).collect()
 }
 
 /// The part of a list that a page shows.

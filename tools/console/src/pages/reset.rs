@@ -10,6 +10,7 @@ use crate::answers::is_silence;
 use crate::console::{Console, ask_all};
 use crate::error::ConsoleError;
 use crate::http::Question;
+use crate::refusal::cause;
 
 /// What a reset would do.
 #[derive(Debug, Serialize)]
@@ -43,7 +44,7 @@ pub(super) async fn preview(console: &Console, values: &Question) -> Result<Prev
         match groups::stats_at(&console.session, address, group, Some(topic)).await {
             Ok(stats) => offsets.extend(stats.offset_table),
             // Without this broker's offsets the preview would report that nothing is skipped.
-            Err(error) if is_silence(&error) => return Err(error.into()),
+            Err(error) if is_silence(&error) || cause(&error).is_some() => return Err(error.into()),
             // A group that has never consumed has no offsets.
             Err(_) => {}
         }

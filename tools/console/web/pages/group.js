@@ -3,20 +3,35 @@
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { form, tell } from "../form.js";
-import { button, choice, facts, heading, missing, section, table, to } from "../parts.js";
+import { button, choice, facts, heading, isIncomplete, missing, section, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
-import { brief, count, moment, rate, several } from "../text.js";
+import { count, moment, several } from "../text.js";
 import { edit } from "./groups.js";
+import { members } from "./members.js";
+
+const RANGES_MS = { recent: 15 * 60000, day: 24 * 3600000 };
+
+const lagOf = (data) => data.queues.reduce((all, queue) => all + queue.lag, 0);
+
+/** The recorded points, ending at the current lag: the chart and the sentence above it show the same number. */
+const course = (data, span) => (isIncomplete(data.late) ? data[span] : [...data[span], [Math.max(Date.now(), data.view?.at ?? 0), lagOf(data), data.view?.rate ?? 0]]);
 
 /** The state of the group in a sentence. */
 function verdict(data) {
-  const waiting = data.queues.reduce((all, queue) => all + queue.lag, 0);
-  const members = several(data.members.length, "member");
-  if (!data.members.length) return waiting ? `Lag: ${several(waiting, "message")}. No consumers connected.` : "No lag. No consumers connected.";
-  return waiting ? `Lag: ${several(waiting, "message")}. ${members} connected.` : `No lag. ${members} connected.`;
+  const lag = lagOf(data);
+  const connected = data.members.length ? `${several(data.members.length, "member")} connected.` : "No consumers connected.";
+  if (data.model === "BROADCASTING") return `Lag unknown: broadcasting consumers keep their own offsets. ${connected}`;
+  if (isIncomplete(data.late)) return lag ? `Lag: at least ${several(lag, "message")}.` : "Lag unknown.";
+  if (!data.queues.length) return `No committed offsets yet. ${connected}`;
+  return lag ? `Lag: ${several(lag, "message")}. ${connected}` : `No lag. ${connected}`;
 }
 
-const short = (id) => (id ? h("span", { title: id }, id.length > 34 ? `${id.slice(0, 32)}…` : id) : h("span", { class: "dim" }, "unassigned"));
+/** The member that consumes a queue. Members that pop take from all queues of their topics. */
+function assignee({ member: id, topic }, all) {
+  if (id) return h("span", { title: id }, id.length > 34 ? `${id.slice(0, 32)}…` : id);
+  const isShared = all.some((member) => member.pops && (!member.subscriptions || topic in member.subscriptions));
+  return h("span", { class: "dim" }, isShared ? "shared" : all.some((member) => member.queues === null) ? "unknown" : "unassigned");
+}
 
 export default function group(route) {
   const [name] = route.parts;
@@ -40,29 +55,23 @@ export default function group(route) {
         route.mayChange && [button("Edit", () => edit(route, data)), button("Delete", remove, "danger quiet")]),
       missing(data.late),
       h("p", { class: "lead" }, verdict(data)),
-      chart({ points: data[span], names: ["lag", "consumed / s"], show: brief, spanMs: span === "day" ? 3600000 : 120000 }),
-      h("div", { class: "tools" }, choice(span, [["recent", "Last 15 minutes"], ["day", "Last 24 hours"]], "Time range", (value) => { span = value; route.refresh(); })),
+      chart({ points: course(data, span), names: ["lag", "consumed / s"], spanMs: span === "day" ? 3600000 : 120000 }),
+      h("div", { class: "tools" }, choice(span, [["recent", "Last 15 minutes"], ["day", "Last 24 hours"]], "Time range", (value) => { span = value; route.refresh(); }),
+        route.started > Date.now() - RANGES_MS[span] && h("small", {}, `Recorded since the console started at ${moment(route.started)}.`)),
+      section("Members", members(data, unless(data.late, "No consumers connected."))),
       section("Queues", table([
         { name: "Topic", of: (queue) => h("a", { href: to("topic", queue.topic) }, queue.topic.startsWith("%RETRY%") ? "retries" : queue.topic) },
-        { name: "Queue", kind: "number", of: (queue) => `${queue.broker} ${queue.id}` },
+        { name: "Queue", of: (queue) => `${queue.broker} ${queue.id}` },
         { name: "Lag", kind: "number", of: (queue) => count(queue.lag) },
         { name: "Offset", kind: "number wide", of: (queue) => `${count(queue.consumed)} of ${count(queue.end)}` },
         { name: "Consumed up to", kind: "wide", of: (queue) => moment(queue.consumed_to) },
-        { name: "Assigned to", of: (queue) => short(queue.member) },
-      ], data.queues, "No committed offsets yet.")),
-      section("Members", table([
-        { name: "Client", of: (member) => member.id },
-        { name: "Address", kind: "wide", of: (member) => member.address },
-        { name: "Language", kind: "wide", of: (member) => member.language.toLowerCase() },
-        { name: "Queues", kind: "number", of: (member) => count(member.queues) },
-      ], data.members, "No consumers connected.")),
+        { name: "Assigned to", of: (queue) => assignee(queue, data.members) },
+      ], data.queues, unless(data.late, "No committed offsets yet."))),
       section("Settings", facts({
-        Subscriptions: Object.entries(data.subscriptions).filter(([topic]) => !topic.startsWith("%")).map(([topic, tags]) => `${topic} ${tags}`).join(", "),
         "Message model": { CLUSTERING: "clustering", BROADCASTING: "broadcasting" }[data.model],
         "Max retries": `${data.retry_max}`,
         Ordered: data.is_ordered && "yes",
         Enabled: data.is_enabled ? "" : "no",
-        "Consumed / s": data.view && rate(data.view.rate),
       })),
     ],
   };

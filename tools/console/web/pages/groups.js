@@ -1,9 +1,9 @@
-// The list of consumer groups, those that are furthest behind first.
+// The list of consumer groups, the highest lag first.
 
 import { sketch } from "../chart.js";
 import { h } from "../dom.js";
 import { changes, form, perBroker, tell } from "../form.js";
-import { button, choice, heading, missing, pager, search, state, table, to } from "../parts.js";
+import { button, choice, filtered, heading, lag, missing, pager, search, state, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { count, rate } from "../text.js";
 
@@ -35,19 +35,18 @@ export function edit(route, known) {
 /** What an operator should see first of a group. */
 function standing({ is_enabled: isEnabled, seen }) {
   if (!isEnabled) return state("warn", "disabled");
-  if (!seen) return "";
+  if (!seen || seen.members === null) return "";
   if (seen.members === 0) return seen.lag > 0 ? state("bad", "no consumers") : state("calm", "offline");
   return state("good", "connected");
 }
 
 export default function groups(route) {
-  const now = () => ({ text: "", from: "0", sort: "", kind: "", ...Object.fromEntries(new URLSearchParams(location.hash.split("?")[1])) });
   return {
     title: "Consumer groups",
     every: 3000,
-    load: () => ask("groups", { ...now(), count: SHOWN }),
+    load: () => ask("groups", { ...filtered(), count: SHOWN }),
     draw: ({ total, rows, late }) => {
-      const { text, from, sort } = now();
+      const { text, from, sort = "" } = filtered();
       return [
         heading("Consumer groups", route.mayChange && button("New group", () => edit(route), "primary")),
         h("div", { class: "tools" },
@@ -57,12 +56,12 @@ export default function groups(route) {
         table([
           { name: "Group", of: (row) => h("a", { href: to("group", row.name) }, row.name) },
           { name: "", of: standing },
-          { name: "Lag", kind: "number", of: (row) => count(row.seen?.lag) },
+          { name: "Lag", kind: "number", of: (row) => lag(row.seen) },
           { name: "Lag trend", kind: "wide", of: (row) => sketch(row.points) },
           { name: "Consumed / s", kind: "number wide", of: (row) => (row.seen ? rate(row.seen.rate) : "–") },
           { name: "Members", kind: "number", of: (row) => count(row.seen?.members) },
-          { name: "Topics", kind: "wide", of: (row) => row.seen?.topics.map((lag) => lag.topic).filter((name) => !name.startsWith("%")).slice(0, 3).join(", ") },
-        ], rows, text ? `No groups match “${text}”.` : "No consumer groups yet."),
+          { name: "Topics", kind: "wide", of: (row) => row.seen?.topics.map((one) => one.topic).filter((name) => !name.startsWith("%")).slice(0, 3).join(", ") },
+        ], rows, unless(late, text ? `No groups match “${text}”.` : "No consumer groups yet.")),
         pager(total, Number(from), SHOWN, (next) => route.set({ from: next || "" })),
       ];
     },

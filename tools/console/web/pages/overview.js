@@ -3,9 +3,11 @@
 import { chart, sketch } from "../chart.js";
 import { h } from "../dom.js";
 import { form, tell } from "../form.js";
-import { button, section, state, table, to } from "../parts.js";
+import { button, lag, section, state, table, to } from "../parts.js";
 import { ask, order } from "../server.js";
-import { bytes, clock, count, rate, several, span } from "../text.js";
+import { bytes, clock, count, moment, rate, several, span } from "../text.js";
+
+const DAY_MS = 24 * 3600000;
 
 /** Whether a replica missed the last look and is not given up yet. */
 const isLate = (replica) => replica.is_alive && replica.missed > 0;
@@ -45,6 +47,14 @@ function sum(traffic) {
   });
 }
 
+/** The leader's count of messages. It restarts at midnight UTC and with its process, so it is shown with its beginning. */
+function stored(broker) {
+  const leader = broker.replicas.find((replica) => replica.is_leader && replica.booted > 0);
+  if (!leader) return "";
+  const midnight = leader.seen - (leader.seen % DAY_MS);
+  return `, ${several(leader.put_today, "message")} stored since ${moment(Math.max(leader.booted, midnight))}`;
+}
+
 /** How much of the leader's log a replica has, as a bar: a full one is in step. */
 function progress(replica, broker) {
   const limit = broker.is_raft ? 1000 : 64 << 20;
@@ -58,7 +68,7 @@ function standing(replica, broker) {
   if (replica.is_leader) return state("good", broker.is_raft ? "leader" : "master");
   if (replica.on_probation) return state("warn", "catching up, non-voting");
   const isNear = replica.behind < (broker.is_raft ? 100 : 1 << 20);
-  return isNear ? state("calm", "in sync") : state("warn", `${broker.is_raft ? several(replica.behind, "entry", "entries") : bytes(replica.behind)} behind`);
+  return isNear ? state("calm", "in sync") : state("warn", `lag: ${broker.is_raft ? several(replica.behind, "entry", "entries") : bytes(replica.behind)}`);
 }
 
 export default function overview(route) {
@@ -80,7 +90,7 @@ export default function overview(route) {
     h("td", { class: "wide" }, replica.version, replica.booted > 0 && h("small", {}, `up ${span(Date.now() - replica.booted)}`)),
     route.mayChange && h("td", { class: "act wide" }, broker.is_raft && replica.is_alive && !replica.is_leader && button("Make leader", () => lead(broker, replica), "quiet")));
   const broker = (one) => h("table", { "data-key": one.name, class: "broker" },
-    h("caption", {}, h("b", {}, one.name), ` ${one.cluster}`, one.is_raft && `, term ${one.term}`),
+    h("caption", {}, h("b", {}, one.name), ` ${one.cluster}`, one.is_raft && `, term ${one.term}`, stored(one)),
     h("thead", {}, h("tr", {}, ["Replica", "Log", "In / s", "Out / s", "Disk", "Version"].map((name, at) =>
       h("th", { scope: "col", class: ["", "", "number", "number", "number wide", "wide"][at] }, name)), route.mayChange && h("th", { class: "wide" }))),
     h("tbody", {}, one.replicas.map((replica) => row(one, replica))));
@@ -90,25 +100,23 @@ export default function overview(route) {
     every: 2000,
     load: () => ask("overview"),
     draw: (data) => {
-      const leaders = data.cluster.brokers.flatMap((one) => one.replicas).filter((replica) => replica.is_leader);
-      const today = leaders.reduce((all, replica) => all + replica.put_today, 0);
       return [
         h("header", { class: "verdict" }, h("h1", {}, verdict(data)),
-          h("p", {}, `${several(data.topic_count, "topic")}, ${several(data.group_count, "consumer group")}, ${several(today, "message")} today${age(data.cluster)}`)),
+          h("p", {}, `${several(data.topic_count, "topic")}, ${several(data.group_count, "consumer group")}${age(data.cluster)}`)),
         data.notices.length > 0 && h("ul", { class: "notices" }, data.notices.map((notice) =>
           h("li", { class: notice.is_bad ? "bad" : "warn" }, notice.link ? h("a", { href: to(...notice.link.split("/")) }, notice.text) : notice.text))),
-        chart({ points: sum(data.traffic), names: ["in / s", "out / s"], marks: data.events.filter((event) => event.is_leader) }),
+        chart({ points: sum(data.traffic), names: ["in / s", "out / s"], marks: data.events.filter((event) => event.is_leader).map(({ at, broker: name }) => ({ at, text: `new leader of ${name}` })).reverse() }),
         section("Brokers", h("div", { class: "table" }, data.cluster.brokers.map(broker))),
         h("div", { class: "pair" },
           section("Highest consumer lag", table([
             { name: "Consumer group", of: (group) => h("a", { href: to("group", group.name) }, group.name) },
-            { name: "Lag", kind: "number", of: (group) => count(group.lag) },
+            { name: "Lag", kind: "number", of: lag },
             { name: "", kind: "wide", of: (group) => sketch(group.points) },
             { name: "Members", kind: "number", of: (group) => count(group.members) },
           ], data.groups, "No consumer groups yet.")),
           section("Events", data.events.length
             ? h("ol", { class: "events" }, data.events.slice(0, 12).map((event) => h("li", { class: event.is_leader ? "leader" : "" }, h("time", {}, clock(event.at)), `${event.text} (${event.broker})`)))
-            : h("p", { class: "empty" }, "No events since the console started."))),
+            : h("p", { class: "empty" }, `No events since the console started at ${moment(route.started)}.`))),
       ];
     },
   };

@@ -1,12 +1,12 @@
-// Taking a consumer group to another place, after a look at what that means.
+// Resets the offsets of a consumer group, after a preview.
 
 import { h } from "../dom.js";
 import { form, tell } from "../form.js";
-import { button, choice, heading, table, to } from "../parts.js";
+import { button, choice, heading, missing, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { count, field, moment, several } from "../text.js";
 
-const PLACES = [["end", "to latest (skip the backlog)"], ["start", "to earliest (consume everything again)"], ["time", "to a timestamp"]];
+const PLACES = [["end", "to latest (skip all lag)"], ["start", "to earliest (consume everything again)"], ["time", "to a timestamp"]];
 
 function meaning({ again, skipped }) {
   if (!again && !skipped) return "No change: the group is already at these offsets.";
@@ -21,14 +21,15 @@ export default function reset(route) {
   return {
     title: `Reset offsets of ${group}`,
     load: async () => {
-      const { queues } = await ask("group", { name: group });
+      const { queues, late } = await ask("group", { name: group });
       const topics = [...new Set(queues.map((queue) => queue.topic))].sort((one, other) => one.startsWith("%") - other.startsWith("%"));
       topic ??= topics[0];
-      return { topics, preview: topic && await ask("reset", { group, topic, time: target() }) };
+      return { topics, late, preview: topic && await ask("reset", { group, topic, time: target() }) };
     },
-    draw: ({ topics, preview }) => [
+    draw: ({ topics, late, preview }) => [
       heading(h("span", {}, "Reset offsets of ", h("a", { href: to("group", group) }, group))),
-      !topic && h("p", { class: "empty" }, "The group has no committed offsets yet."),
+      missing(late),
+      !topic && h("p", { class: "empty" }, unless(late, "The group has no committed offsets yet.")),
       topic && h("div", { class: "tools" },
         choice(topic, topics.map((name) => [name, name]), "Topic", (value) => { topic = value; route.refresh(); }),
         choice(place, PLACES, "Reset to", (value) => { place = value; route.refresh(); }),

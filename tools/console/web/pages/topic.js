@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { form, tell } from "../form.js";
-import { button, facts, heading, missing, section, table, to } from "../parts.js";
+import { button, facts, heading, missing, section, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { count, moment, rate } from "../text.js";
 import { edit } from "./topics.js";
@@ -53,10 +53,10 @@ export default function topic(route) {
         route.mayChange && data.kind === "own" && [button("Send a message", () => send(route, name), "primary"), button("Edit", () => edit(route, data)), button("Delete", remove, "danger quiet")]),
       missing(data.late),
       facts({
-        "Messages in / s": rate(data.rate),
-        Retained: count(data.queues.reduce((all, queue) => all + queue.max - queue.min, 0)),
+        "Messages in / s": data.queues.length > 0 && rate(data.rate),
+        Retained: data.queues.length > 0 && count(data.queues.reduce((all, queue) => all + queue.max - queue.min, 0)),
         "Permission": { "RW-": "read and write", "R--": "read only", "-W-": "write only", "---": "none" }[data.perm] ?? data.perm,
-        Queues: numbers(data.brokers),
+        "Queues per broker": numbers(data.brokers),
         Type: data.message_type.toLowerCase(),
         Ordered: data.is_ordered && "yes",
       }),
@@ -65,7 +65,7 @@ export default function topic(route) {
         { name: "Lag", kind: "number", of: (group) => count(group.lag) },
         { name: "Consumed up to", of: (group) => moment(group.consumed_to) },
         { name: "Members", kind: "number", of: (group) => count(group.members) },
-      ], data.groups, "No group consumes this topic.")),
+      ], data.groups, unless(data.late, "No group consumes this topic."))),
       section("Queues", table([
         { name: "Broker", of: (queue) => queue.broker },
         { name: "Queue", kind: "number", of: (queue) => queue.id },
@@ -73,7 +73,7 @@ export default function topic(route) {
         { name: "Max offset", kind: "number wide", of: (queue) => count(queue.max) },
         { name: "Retained", kind: "number", of: (queue) => count(queue.max - queue.min) },
         { name: "Last message", of: (queue) => moment(queue.last) },
-      ], data.queues)),
+      ], data.queues, unless(data.late, "No queues."))),
     ],
   };
 }

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { changes, form, perBroker, tell } from "../form.js";
-import { button, choice, heading, missing, pager, search, table, to } from "../parts.js";
+import { button, choice, filtered, heading, missing, pager, search, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { count, moment, rate } from "../text.js";
 
@@ -50,13 +50,12 @@ export function edit(route, known) {
 }
 
 export default function topics(route) {
-  const now = () => ({ kind: "", text: "", from: "0", ...Object.fromEntries(new URLSearchParams(location.hash.split("?")[1])) });
   return {
     title: "Topics",
     every: 5000,
-    load: () => ask("topics", { ...now(), count: SHOWN }),
+    load: () => ask("topics", { ...filtered(), count: SHOWN }),
     draw: ({ total, rows, late }) => {
-      const { kind, text, from } = now();
+      const { kind = "", text, from } = filtered();
       return [
         heading("Topics", route.mayChange && button("New topic", () => make(route), "primary")),
         h("div", { class: "tools" },
@@ -65,13 +64,13 @@ export default function topics(route) {
         missing(late),
         table([
           { name: "Topic", of: (row) => h("a", { href: to("topic", row.name) }, row.name) },
-          { name: "In / s", kind: "number", of: (row) => rate(row.rate) },
+          { name: "In / s", kind: "number", of: (row) => (row.kept === null ? "–" : rate(row.rate)) },
           { name: "Retained", kind: "number", of: (row) => count(row.kept) },
           { name: "Last message", kind: "wide", of: (row) => moment(row.last) },
-          { name: "Queues", kind: "number wide", of: (row) => (row.read_queues === row.write_queues ? row.read_queues : `${row.read_queues} r, ${row.write_queues} w`) },
+          { name: "Queues per broker", kind: "number wide", of: (row) => (row.read_queues === row.write_queues ? row.read_queues : `${row.read_queues} r, ${row.write_queues} w`) },
           { name: "Type", kind: "wide", of: (row) => row.message_type.toLowerCase() },
           { name: "Brokers", kind: "wide", of: (row) => row.brokers.join(", ") },
-        ], rows, text ? `No topics match “${text}”.` : "No topics yet."),
+        ], rows, unless(late, text ? `No topics match “${text}”.` : "No topics yet.")),
         pager(total, Number(from), SHOWN, (next) => route.set({ from: next || "" })),
       ];
     },

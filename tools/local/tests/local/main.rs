@@ -2,5 +2,8 @@
 
 mod browser;
 mod console;
+mod console_clients;
+mod console_users;
 mod mqlocal;
 mod reference;
+mod servers;

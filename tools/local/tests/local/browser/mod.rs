@@ -116,9 +116,10 @@ impl Browser {
         result["result"]["value"].as_str().map(str::to_owned)
     }
 
-    /// The text that a script finds.
+    /// The text that a script finds, or promises.
     pub fn read(&mut self, script: &str) -> String {
-        self.try_evaluate(&json!({"expression": script, "returnByValue": true})).unwrap()
+        self.try_evaluate(&json!({"expression": script, "awaitPromise": true, "returnByValue": true}))
+            .unwrap()
     }
 
     /// Waits until the page shows a text.

@@ -1,0 +1,110 @@
+//! The connected clients of the whole cluster: consumers by group, and producers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::body::{ProducerInfo, ProducerTableInfo};
+use protocol::{RemotingCommand, RequestCode};
+use serde::Serialize;
+
+use crate::answers::{Late, is_silence};
+use crate::console::{Console, ask_all};
+use crate::error::ConsoleError;
+use crate::http::Question;
+use crate::pages::members::{self, Members};
+use crate::pages::topics::contains;
+use crate::pages::{Rows, all_brokers, part_of};
+
+/// The group of the producer inside each remoting client. Source: RocketMQ `MixAll.CLIENT_INNER_PRODUCER_GROUP`.
+const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
+
+/// A group that has members.
+#[derive(Debug, Serialize)]
+pub(super) struct Consumers {
+    name: String,
+    #[serde(flatten)]
+    members: Members,
+}
+
+/// The groups that had members at the last poll, or whose members the brokers did not tell.
+pub(super) async fn consumers(console: &Console, values: &Question) -> Result<Rows<Consumers>, ConsoleError> {
+    let mut late = console.directory.groups(&console.session).await?.late.clone();
+    let brokers = &all_brokers(console, &*console.directory.masters(&console.session).await?);
+    let polled = console.watched.groups.all().into_iter().filter(|group| group.members != Some(0));
+    let names = polled.map(|group| group.name).filter(|name| contains(name, values.text("text")));
+    let part = part_of(names.collect(), values)?;
+    let rows = ask_all(part.rows, |name: String| async move {
+        let mut late = Late::default();
+        (Consumers { members: members::of(console, &name, brokers, &mut late).await, name }, late)
+    });
+    let (rows, all_late): (Vec<Consumers>, Vec<Late>) = rows.await.into_iter().unzip();
+    all_late.iter().for_each(|one| late.extend(one));
+    Ok(Rows { total: part.total, rows, late })
+}
+
+/// One client that produces.
+#[derive(Debug, Serialize)]
+pub(super) struct Producer {
+    id: String,
+    address: String,
+    language: String,
+    /// The version of its library; brokers list it only for remoting clients.
+    library: Option<String>,
+    is_grpc: bool,
+    /// Its producer groups. A gRPC client has none, and is listed under its topics.
+    groups: BTreeSet<String>,
+    brokers: BTreeSet<String>,
+    /// The time of its last heartbeat.
+    seen: i64,
+}
+
+impl Producer {
+    fn new(info: &ProducerInfo) -> Self {
+        let is_grpc = members::is_grpc(&info.client_id);
+        Self {
+            id: info.client_id.clone(),
+            address: info.remote_ip.trim_start_matches('/').to_owned(),
+            language: format!("{:?}", info.language),
+            library: (!is_grpc).then(|| members::library(info.version)),
+            is_grpc,
+            groups: BTreeSet::new(),
+            brokers: BTreeSet::new(),
+            seen: 0,
+        }
+    }
+}
+
+/// The producers of all brokers, each once.
+pub(super) async fn producers(console: &Console, values: &Question) -> Result<Rows<Producer>, ConsoleError> {
+    let brokers = all_brokers(console, &*console.directory.masters(&console.session).await?);
+    let answers = ask_all(brokers, |(broker, address)| async move {
+        let (request, mut late) =
+            (RemotingCommand::request(RequestCode::GetAllProducerInfo), Late::default());
+        let asked =
+            address.as_ref().map(|address| console.session.body_of::<ProducerTableInfo>(address, request));
+        let table = console.answers.producers.ask(&broker, "", asked, &mut late).await;
+        table
+            .as_ref()
+            .err()
+            .filter(|error| !is_silence(error))
+            .iter()
+            .for_each(|error| late.refuse(&broker, error));
+        (broker, table.unwrap_or_default(), late)
+    });
+    let (mut all, mut late) = (BTreeMap::<String, Producer>::new(), Late::default());
+    for (broker, table, missing) in answers.await {
+        late.extend(&missing);
+        for (group, infos) in table.data.iter().filter(|(group, _)| *group != INNER_PRODUCER) {
+            for info in infos {
+                let producer = all.entry(info.client_id.clone()).or_insert_with(|| Producer::new(info));
+                producer.groups.insert(group.clone());
+                producer.brokers.insert(broker.clone());
+                producer.seen = producer.seen.max(info.last_update_timestamp);
+            }
+        }
+    }
+    let is_asked = |producer: &Producer| {
+        let mut names = [&producer.id, &producer.address].into_iter().chain(&producer.groups);
+        names.any(|name| contains(name, values.text("text")))
+    };
+    Ok(Rows { late, ..part_of(all.into_values().filter(is_asked).collect(), values)? })
+}

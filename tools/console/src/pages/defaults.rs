@@ -1,0 +1,68 @@
+//! The default of each broker setting, from the declarations that the broker itself uses.
+
+use std::net::SocketAddr;
+
+use config::Config;
+use daemon::Properties;
+
+/// Settings from which the defaults of others follow: `haListenPort`, `storePathCommitLog`, `haSlaveFallbehindMax`, `brokerIP1`.
+const SOURCES: [&str; 4] = ["listenPort", ROOT_DIR, "haMaxGapNotInSync", "bindAddress"];
+/// Settings whose defaults are the name and the address of the broker's host.
+const OF_HOST: [&str; 2] = ["brokerName", "brokerIP1"];
+const ROOT_DIR: &str = "storePathRootDir";
+
+/// The value that each setting would have at the broker with this address and these `values`, if it were not set. A setting is left out
+/// if its default cannot be known here.
+pub(super) fn defaults(address: &str, values: &Properties) -> Properties {
+    let effective = |config: &Config| config.effective(&config.identity(), false);
+    let plain = Config::default();
+    let mut sources = Properties::new();
+    SOURCES.iter().for_each(|key| values.get(key).iter().for_each(|value| sources.insert(*key, *value)));
+    let mut defaults = effective(&plain.with(&sources).map_or_else(|_| plain.clone(), |(config, _)| config));
+    let of_sources = effective(&plain);
+    SOURCES.iter().for_each(|key| defaults.insert(*key, of_sources.get(key).unwrap_or_default()));
+    values.get("brokerIP1").iter().for_each(|ip| defaults.insert("brokerIP2", *ip));
+
+    let own_ip = plain.identity().address.ip();
+    if !address.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_loopback() || at.ip() == own_ip) {
+        OF_HOST.iter().for_each(|key| drop(defaults.remove(key)));
+    }
+    // The default is in the home of the broker's account. Only a path with another end is known to differ from it.
+    let root = defaults.remove(ROOT_DIR).unwrap_or_default();
+    let in_home = root.strip_prefix(&daemon::config::home()).unwrap_or(&root);
+    if values.get(ROOT_DIR).is_some_and(|value| !value.ends_with(in_home)) {
+        defaults.insert(ROOT_DIR, format!("$HOME{in_home}"));
+    }
+    defaults
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changed(address: &str, file: &str) -> Vec<String> {
+        let (config, _) = Config::parse(&Properties::parse(file).unwrap()).unwrap();
+        let values = config.effective(&config.identity(), false);
+        let defaults = defaults(address, &values);
+        let differs =
+            |(key, value): &(&str, &str)| defaults.get(key).is_some_and(|default| default != *value);
+        let mut keys: Vec<String> = values.iter().filter(differs).map(|(key, _)| key.to_owned()).collect();
+        keys.sort();
+        keys
+    }
+
+    #[test]
+    fn only_what_a_file_sets_differs_from_the_defaults() {
+        assert_eq!(changed("127.0.0.1:10911", "fileReservedTime=72"), [""; 0]);
+        let file = "listenPort=20911\nstorePathRootDir=/data/a\nhaMaxGapNotInSync=5\nbrokerIP1=203.0.113.9\nbrokerName=b-7";
+        let set = ["brokerIP1", "brokerName", "haMaxGapNotInSync", "listenPort", "storePathRootDir"];
+        assert_eq!(changed("127.0.0.1:20911", file), set);
+        assert_eq!(
+            changed("203.0.113.9:20911", file),
+            set[2..],
+            "the defaults of another host are not known"
+        );
+        let file = "storePathRootDir=/home/mq/store\nstorePathCommitLog=/log\nhaListenPort=7";
+        assert_eq!(changed("127.0.0.1:10911", file), ["haListenPort", "storePathCommitLog"]);
+    }
+}

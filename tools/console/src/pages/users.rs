@@ -1,0 +1,237 @@
+//! The brokers' users and their permissions, merged over all broker names: each has its own.
+//!
+//! Always true: no response has a password, although brokers send them to a super user.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use admin::AdminError;
+use admin::session::read_body;
+use auth::PolicyType;
+use protocol::body::{AclInfo, Body, UserInfo};
+use protocol::{RemotingCommand, RequestCode};
+use serde::{Deserialize, Serialize};
+
+use crate::answers::{Late, is_silence};
+use crate::console::{Console, ask_all};
+use crate::error::ConsoleError;
+use crate::http::Question;
+use crate::pages::configuration::configuration_at;
+use crate::pages::topics::contains;
+use crate::pages::{Rows, all_brokers, part_of};
+
+/// What a broker checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Checks {
+    Nothing,
+    /// Signatures, but no permissions.
+    Users,
+    Permissions,
+    /// The accounts of RocketMQ 4, which are not users.
+    Accounts,
+}
+
+/// What both pages say about the cluster.
+#[derive(Debug, Serialize)]
+pub(super) struct Page<T> {
+    /// By broker name.
+    checks: BTreeMap<String, Checks>,
+    /// The user that signs the console's requests; empty if there is none.
+    console_user: String,
+    #[serde(flatten)]
+    content: T,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct User {
+    name: String,
+    /// By broker name: they may differ.
+    brokers: BTreeMap<String, Settings>,
+    /// The brokers that responded and lack the user.
+    missing_at: Vec<String>,
+    /// Known only if the console's user is a super user.
+    passwords_differ: bool,
+    permissions: Vec<Granted>,
+}
+
+#[derive(Debug, Serialize)]
+struct Settings {
+    is_super: bool,
+    is_enabled: bool,
+}
+
+/// One entry of a user's policies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Permission {
+    /// Whether it counts only when no other entry matches.
+    pub is_default: bool,
+    pub resource: String,
+    pub actions: BTreeSet<String>,
+    /// `Allow` or `Deny`.
+    pub decision: String,
+    /// Empty for any address.
+    pub source_ips: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Granted {
+    #[serde(flatten)]
+    permission: Permission,
+    /// The brokers that have it.
+    brokers: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct One {
+    /// `None` if no broker that responded has the user.
+    user: Option<User>,
+    late: Late,
+}
+
+/// The users and policies of one broker.
+type Tables = (Vec<UserInfo>, Vec<AclInfo>);
+
+pub(super) async fn list(console: &Console, values: &Question) -> Result<Page<Rows<User>>, ConsoleError> {
+    let Page { checks, console_user, content: (users, late) } = collect(console).await?;
+    let found = users.into_values().filter(|user| contains(&user.name, values.text("text")));
+    Ok(Page { checks, console_user, content: Rows { late, ..part_of(found.collect(), values)? } })
+}
+
+pub(super) async fn show(console: &Console, name: &str) -> Result<Page<One>, ConsoleError> {
+    let Page { checks, console_user, content: (mut users, late) } = collect(console).await?;
+    let user = users.remove(name);
+    if user.is_none() && late == Late::default() {
+        return Err(ConsoleError::Unknown { what: "user", name: name.to_owned() });
+    }
+    Ok(Page { checks, console_user, content: One { user, late } })
+}
+
+/// Asks every broker now: a page about who may do what shows no old state.
+async fn collect(console: &Console) -> Result<Page<(BTreeMap<String, User>, Late)>, ConsoleError> {
+    let brokers = all_brokers(console, &*console.directory.masters(&console.session).await?);
+    let answers = ask_all(brokers, |(broker, address)| async move {
+        let Some(address) = address else {
+            return (broker.clone(), None, Err(AdminError::BrokerUnknown { broker }));
+        };
+        let (checks, tables) = tokio::join!(checks_at(console, &address), tables_at(console, &address));
+        (broker, checks, tables)
+    });
+    let (mut checks, mut tables, mut late) = (BTreeMap::new(), BTreeMap::new(), Late::default());
+    for (broker, checked, answer) in answers.await {
+        match answer {
+            Ok(answer) => drop(tables.insert(broker.clone(), answer)),
+            Err(error) if is_silence(&error) => late.note(&broker, 0),
+            Err(error) => late.refuse(&broker, &error),
+        }
+        checks.extend(checked.map(|checked| (broker, checked)));
+    }
+    Ok(Page { checks, console_user: console.user.clone(), content: (merged(&tables), late) })
+}
+
+async fn checks_at(console: &Console, address: &str) -> Option<Checks> {
+    let settings = configuration_at(console, address).await.ok()?;
+    let is_on = |key| settings.get(key) == Some("true");
+    Some(match (is_on("authenticationEnabled"), is_on("authorizationEnabled")) {
+        (true, true) => Checks::Permissions,
+        (true, false) => Checks::Users,
+        (false, _) if is_on("aclEnable") => Checks::Accounts,
+        (false, _) => Checks::Nothing,
+    })
+}
+
+async fn tables_at(console: &Console, address: &str) -> Result<Tables, AdminError> {
+    let ask = |code| RemotingCommand::request(code);
+    let users = body_or_none(console, address, ask(RequestCode::AuthListUser)).await?;
+    let acls = body_or_none(console, address, ask(RequestCode::AuthListAcl)).await?;
+    Ok((users.unwrap_or_default(), acls.unwrap_or_default()))
+}
+
+/// The body of a response. Brokers send none for a missing user and for an empty list.
+pub(super) async fn body_or_none<B: Body>(
+    console: &Console,
+    address: &str,
+    request: RemotingCommand,
+) -> Result<Option<B>, AdminError> {
+    let answer = console.session.ask(address, request).await?;
+    (!answer.body.is_empty()).then(|| read_body(address, &answer)).transpose()
+}
+
+fn merged(tables: &BTreeMap<String, Tables>) -> BTreeMap<String, User> {
+    let (mut users, mut passwords) = (BTreeMap::<String, User>::new(), BTreeMap::new());
+    let mut granted: BTreeMap<(&str, Permission), Vec<String>> = BTreeMap::new();
+    for (broker, (infos, acls)) in tables {
+        for info in infos {
+            let is = |value: &Option<String>, word| {
+                value.as_deref().is_some_and(|value| value.eq_ignore_ascii_case(word))
+            };
+            let settings = Settings {
+                is_super: is(&info.user_type, "Super"),
+                is_enabled: !is(&info.user_status, "disable"),
+            };
+            let user = users.entry(info.username.clone()).or_default();
+            user.brokers.insert(broker.clone(), settings);
+            if let Some(password) = &info.password {
+                user.passwords_differ |= *passwords.entry(&info.username).or_insert(password) != password;
+            }
+        }
+        for acl in acls {
+            let Some((_, name)) = acl.subject.as_deref().and_then(|subject| subject.split_once(':')) else {
+                continue;
+            };
+            permissions(acl).for_each(|one| granted.entry((name, one)).or_default().push(broker.clone()));
+        }
+    }
+    for ((name, permission), brokers) in granted {
+        if let Some(user) = users.get_mut(name) {
+            user.permissions.push(Granted { permission, brokers });
+        }
+    }
+    for (name, user) in &mut users {
+        user.name.clone_from(name);
+        user.missing_at =
+            tables.keys().filter(|broker| !user.brokers.contains_key(*broker)).cloned().collect();
+    }
+    users
+}
+
+fn permissions(acl: &AclInfo) -> impl Iterator<Item = Permission> {
+    acl.policies.iter().flat_map(|policy| {
+        policy.entries.iter().map(|entry| Permission {
+            is_default: PolicyType::from_name(policy.policy_type.as_deref()) == PolicyType::Default,
+            resource: entry.resource.clone().unwrap_or_default(),
+            actions: entry.actions.iter().cloned().collect(),
+            decision: entry.decision.clone().unwrap_or_default(),
+            source_ips: entry.source_ips.clone().unwrap_or_default(),
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::Secret;
+    use protocol::body::{PolicyEntryInfo, PolicyInfo};
+
+    use super::*;
+
+    #[test]
+    fn differences_between_brokers_are_shown_and_passwords_are_not() {
+        let user = |name: &str, password: &str| UserInfo {
+            username: name.to_owned(),
+            password: Some(Secret::new(password)),
+            ..UserInfo::default()
+        };
+        let entry = PolicyEntryInfo { resource: Some("Topic:t".to_owned()), ..PolicyEntryInfo::default() };
+        let policies = vec![PolicyInfo { entries: vec![entry], policy_type: None }];
+        let acl = AclInfo { subject: Some("User:ann".to_owned()), policies };
+        let users = merged(&BTreeMap::from([
+            ("a".to_owned(), (vec![user("ann", "secret-1"), user("bob", "secret-3")], Vec::new())),
+            ("b".to_owned(), (vec![user("ann", "secret-2")], vec![acl])),
+        ]));
+        let (ann, bob) = (&users["ann"], &users["bob"]);
+        assert!(ann.passwords_differ && ann.missing_at.is_empty() && !bob.passwords_differ);
+        assert_eq!(ann.permissions[0].brokers, ["b"]);
+        assert_eq!(bob.missing_at, ["b"]);
+        assert!(!serde_json::to_string(&users).unwrap().contains("secret"));
+    }
+}

@@ -1,0 +1,61 @@
+// @ts-check
+// The members of a consumer group, each with its own subscriptions, and the topics on which they disagree.
+
+import { h } from "../dom.js";
+import { state, table, to } from "../parts.js";
+import { count, several } from "../text.js";
+
+/**
+ * @typedef {{id: string, address: string, language: string, library: string | null, is_grpc: boolean}} Client
+ * @typedef {Client & {pops: boolean, queues: number | null, subscriptions: Record<string, string> | null, differs: boolean}} Member
+ * @typedef {{filter: string | null, clients: string[]}} Variant
+ * @typedef {{model: string, members: Member[], differences: {topic: string, variants: Variant[]}[]}} Members
+ */
+
+/** Clients that are named for each variant of a subscription. */
+const NAMED_MAX = 3;
+
+/**
+ * `java 5.3.3, remoting`
+ * @param {Client} client
+ */
+export const library = (client) => `${[client.language.toLowerCase(), client.library].filter(Boolean).join(" ")}, ${client.is_grpc ? "gRPC" : "remoting"}`;
+
+/** @param {Member} member */
+function subscriptions(member) {
+  if (!member.subscriptions) return h("span", { class: "dim" }, "not reported by the client");
+  const all = Object.entries(member.subscriptions);
+  return [
+    all.map(([topic, filter]) => h("div", {}, h("a", { href: to("topic", topic) }, topic), " ", h("code", {}, filter))),
+    !all.length && h("div", { class: "dim" }, "none"),
+    member.differs && state("bad", "differs"),
+  ];
+}
+
+/** @param {Variant} variant */
+function variant({ filter, clients }) {
+  const more = clients.length > NAMED_MAX ? ` and ${several(clients.length - NAMED_MAX, "other")}` : "";
+  return h("div", {}, filter === null ? "not subscribed" : h("code", {}, filter), ` – ${clients.slice(0, NAMED_MAX).join(", ")}${more}`);
+}
+
+/**
+ * @param {Members} group
+ * @param {string} empty
+ */
+export function members(group, empty) {
+  /** @type {import("../parts.js").Column<Member>[]} */
+  const columns = [
+    { name: "Client", kind: "text", of: (member) => member.id },
+    { name: "Subscriptions", kind: "text half", of: subscriptions },
+    { name: "Queues", kind: "number", of: (member) => (member.pops ? "shared" : count(member.queues)) },
+    { name: "Address", kind: "wide", of: (member) => member.address },
+    { name: "Library", kind: "wide", of: library },
+  ];
+  return [
+    group.differences.length > 0 && h("div", { class: "differences", role: "status" },
+      h("p", {}, h("b", {}, "Subscriptions differ within the group."),
+        group.model !== "BROADCASTING" && " Its members share one offset per queue, so messages can be skipped or left unconsumed."),
+      h("dl", {}, group.differences.map(({ topic, variants }) => [h("dt", {}, topic), h("dd", {}, variants.map(variant))]))),
+    table(columns, group.members, empty),
+  ];
+}

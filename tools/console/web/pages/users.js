@@ -1,0 +1,130 @@
+// @ts-check
+// The brokers' users, and whether the brokers check them.
+
+import { h } from "../dom.js";
+import { form, tell } from "../form.js";
+import { button, filtered, heading, missing, pager, search, state, table, to, unless } from "../parts.js";
+import { ask, order } from "../server.js";
+
+/**
+ * @typedef {{resource: string, actions: string[], decision: string, source_ips: string[], is_default: boolean, brokers: string[]}} Permission
+ * @typedef {{is_super: boolean, is_enabled: boolean}} Settings
+ * @typedef {{name: string, brokers: Record<string, Settings>, missing_at: string[], passwords_differ: boolean, permissions: Permission[]}} User
+ * @typedef {{checks: Record<string, string>, console_user: string, late: import("../parts.js").Late}} Cluster
+ */
+
+const SHOWN = 50;
+/** Permissions of one user that the list names. */
+const NAMED_MAX = 3;
+
+export const SUPER = { name: "is_super", label: "Super user", kind: "check", hint: "May do everything, whatever its permissions." };
+
+/** @type {Record<string, (brokers: string) => string>} */
+const UNCHECKED = {
+  nothing: (brokers) => `Authentication is off on ${brokers}: any client may do everything. Users and permissions take effect with authenticationEnabled=true and authorizationEnabled=true.`,
+  users: (brokers) => `Authorization is off on ${brokers}: every enabled user may do everything. Permissions take effect with authorizationEnabled=true.`,
+  accounts: (brokers) => `RocketMQ 4 accounts (aclEnable=true) are in force on ${brokers}, not these users. Change accounts in plain_acl.yml or with mqadmin updateAclConfig.`,
+};
+
+/**
+ * Says where users or permissions have no effect, and which brokers did not list theirs.
+ * @param {Cluster} cluster
+ */
+export const warnings = ({ checks, late }) => [
+  missing(late),
+  Object.entries(UNCHECKED).map(([kind, text]) => {
+    const brokers = Object.keys(checks).filter((broker) => checks[broker] === kind);
+    return brokers.length > 0 && h("p", { class: "late", role: "status" }, text(brokers.join(", ")));
+  }),
+];
+
+/**
+ * A setting in words: one word if all brokers agree, else one per broker.
+ * @param {User} user
+ * @param {(settings: Settings) => string} word
+ */
+function setting(user, word) {
+  const all = Object.entries(user.brokers).map(([broker, settings]) => [broker, word(settings)]);
+  return all.every(([, one]) => one === all[0][1]) ? all[0][1] : all.map(([broker, one]) => `${one} on ${broker}`).join(", ");
+}
+
+/** @param {User} user */
+export const type = (user) => setting(user, (settings) => (settings.is_super ? "super" : "normal"));
+
+/** @param {User} user */
+export function status(user) {
+  const text = setting(user, (settings) => (settings.is_enabled ? "enabled" : "disabled"));
+  return state(text === "enabled" ? "good" : "warn", text);
+}
+
+/**
+ * Whether a broker that has the user lacks this permission.
+ * @param {User} user
+ * @param {Permission} permission
+ */
+export const isPartial = (user, permission) => permission.brokers.length < Object.keys(user.brokers).length;
+
+/**
+ * How the brokers disagree about a user.
+ * @param {User} user
+ */
+export const differences = (user) => [
+  user.missing_at.length > 0 && `missing on ${user.missing_at.join(", ")}`,
+  user.passwords_differ && "password differs between brokers",
+  user.permissions.some((permission) => isPartial(user, permission)) && "permissions differ between brokers",
+].filter(Boolean).map((text) => h("div", { class: "mixed" }, text));
+
+/**
+ * Opens the dialog that creates a user, or adds `known` to the brokers that lack it.
+ * @param {import("../parts.js").Route} route
+ * @param {User} [known]
+ */
+export function create(route, known) {
+  const password = { name: "password", label: "Password", kind: "password", required: true, hint: "Clients use it as their secretKey. The console never shows it." };
+  form({
+    title: known ? `Create ${known.name} on ${known.missing_at.join(", ")}` : "New user",
+    fields: known ? [password] : [{ name: "name", label: "Name", required: true, hint: "Clients use it as their accessKey." }, password, SUPER],
+    label: "Create",
+    run: async (values) => {
+      const name = known?.name ?? values.name;
+      await order("user/create", { ...(known && Object.values(known.brokers)[0]), ...values, name });
+      tell(`${name} created. `, { href: to("user", name), text: "Open" });
+      route.refresh();
+    },
+  });
+}
+
+/** @param {User} user */
+function summary(user) {
+  if (type(user) === "super") return "everything";
+  const named = user.permissions.slice(0, NAMED_MAX).map((one) => `${one.decision === "Deny" ? "deny " : ""}${one.actions.join(", ")} on ${one.resource}`);
+  const more = user.permissions.length - named.length;
+  return named.length ? `${named.join("; ")}${more ? `; ${more} more` : ""}` : h("span", { class: "dim" }, "none");
+}
+
+/** @param {import("../parts.js").Route} route */
+export default function users(route) {
+  return {
+    title: "Users",
+    every: 10000,
+    load: () => ask("users", { ...filtered(), count: SHOWN }),
+    /** @param {Cluster & import("../parts.js").Rows<User>} data */
+    draw: (data) => {
+      const { text, from } = filtered();
+      /** @type {import("../parts.js").Column<User>[]} */
+      const columns = [
+        { name: "User", of: (user) => [h("a", { href: to("user", user.name) }, user.name), user.name === data.console_user && h("small", {}, "used by this console")] },
+        { name: "Type", of: type },
+        { name: "Status", of: (user) => [status(user), differences(user)] },
+        { name: "Permissions", kind: "text wide", of: summary },
+      ];
+      return [
+        heading("Users and permissions", route.mayChange && button("New user", () => create(route), "primary")),
+        h("div", { class: "tools" }, search(text, "Filter by name", (value) => route.set({ text: value, from: "" }))),
+        warnings(data),
+        table(columns, data.rows, unless(data.late, text ? `No users match “${text}”.` : "No users yet.")),
+        pager(data.total, Number(from), SHOWN, (next) => route.set({ from: next || "" })),
+      ];
+    },
+  };
+}

@@ -1,0 +1,146 @@
+//! The console in a browser, for brokers with users: its pages for them, its own credentials, and its sign-in.
+
+use serde_json::{Value, json};
+
+use crate::browser::Browser;
+use crate::servers::Servers;
+
+const WITH_USERS: &str = r#"authenticationEnabled=true
+authorizationEnabled=true
+initAuthenticationUser={"username":"admin","password":"admin-secret"}
+innerClientAuthenticationCredentials={"accessKey":"broker","secretKey":"broker-secret"}"#;
+const AS_ADMIN: &str = "accessKey=admin\nsecretKey=admin-secret";
+
+/// A script for the status and the body of a change.
+fn post(path: &str, body: &Value) -> String {
+    let headers = json!({"content-type": "application/json", "x-mqconsole": "1"});
+    let options = json!({"method": "POST", "headers": headers, "body": body.to_string()});
+    format!(
+        "fetch('/api/{path}', {options}).then(async (response) => `${{response.status}} ${{await response.text()}}`)"
+    )
+}
+
+fn submit(browser: &mut Browser) {
+    browser.wait_for("document.querySelector('dialog [type=submit]').click() === undefined");
+    browser.wait_for("!document.querySelector('dialog')");
+}
+
+#[test]
+#[ignore = "needs chromium; .ci/run installs it"]
+fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
+    let mut servers = Servers::start();
+    servers.broker("broker-a", WITH_USERS);
+    servers.broker("broker-b", WITH_USERS);
+    let home = servers.console("console", AS_ADMIN);
+    let mut browser = Browser::start(servers.directory.path());
+
+    browser.open(&format!("{home}/user/admin"));
+    browser.wait_for_text("broker-a, broker-b");
+    assert!(browser.read(&post("user/delete", &json!({"name": "admin"}))).contains("would lose its access"));
+    browser.press("Users");
+    browser.press("New user");
+    browser.fill("name", "<b>shop");
+    browser.fill("password", "first-secret");
+    submit(&mut browser);
+    browser.press("<b>shop");
+    browser.wait_for_text("broker-a, broker-b");
+    for resource in ["Topic:orders", "Group:shop-*"] {
+        browser.press("Add permission");
+        browser.fill("resource", resource);
+        browser.wait_for("document.querySelector('dialog [value=Sub]').checked = true");
+        submit(&mut browser);
+        browser.wait_for_text(resource);
+    }
+    browser.press("Change");
+    browser.fill("source_ips", "10.0.0.0/8");
+    submit(&mut browser);
+    browser.wait_for_text("10.0.0.0/8");
+    browser.press("Remove");
+    submit(&mut browser);
+    browser.wait_for("document.querySelectorAll('tbody tr').length === 1");
+    browser.press("Edit");
+    browser.fill("password", "second-secret");
+    submit(&mut browser);
+
+    // The new password is in force, and the user has no permission for the cluster.
+    let of_shop = servers.console("of-shop", "accessKey=<b>shop\nsecretKey=second-secret");
+    for page in ["users", "producers"] {
+        browser.open(&format!("{of_shop}/{page}"));
+        browser.wait_for_text("No current data from broker-a, broker-b. Permission denied");
+    }
+
+    browser.open(&format!("{home}/users"));
+    browser.wait_for_text("Sub on Topic:orders");
+    let listed = browser.read("fetch('/api/users').then((response) => response.text())");
+    assert!(listed.contains("shop") && !listed.contains("secret"), "{listed}");
+    let again = json!({"name": "<b>shop", "password": "third-secret"});
+    assert!(browser.read(&post("user/create", &again)).contains("already exists"));
+    browser.press("<b>shop");
+    browser.press("Delete");
+    browser.fill("repeat", "<b>shop");
+    submit(&mut browser);
+    browser.wait_for("document.title.startsWith('Users') && document.querySelector('tbody') && !document.querySelector('main').innerText.includes('shop')");
+
+    servers.kill("broker-b");
+    let partial = browser.read(&post("user/create", &again));
+    assert!(partial.contains("failed on broker-b (it was applied on broker-a"), "{partial}");
+    let log = servers.log("console");
+    assert!(log.contains("user/create") && !log.contains("-secret"), "{log}");
+    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+}
+
+#[test]
+#[ignore = "needs chromium; .ci/run installs it"]
+fn every_page_names_missing_and_wrong_credentials() {
+    let mut servers = Servers::start();
+    servers.broker("broker-a", WITH_USERS);
+    let mut browser = Browser::start(servers.directory.path());
+    for (name, settings, named) in [
+        ("none", "", "Missing credentials"),
+        ("wrong", "accessKey=admin\nsecretKey=guess", "Wrong credentials"),
+    ] {
+        let home = servers.console(name, settings);
+        for page in [
+            "topics",
+            "topic/t",
+            "groups",
+            "group/g",
+            "consumers",
+            "producers",
+            "dead-letters",
+            "users",
+            "configuration",
+        ] {
+            browser.open("about:blank");
+            browser.open(&format!("{home}/{page}"));
+            browser.wait_for_text(named);
+        }
+    }
+    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+}
+
+#[test]
+#[ignore = "needs chromium; .ci/run installs it"]
+fn guessing_is_limited_and_a_reader_stays_signed_in_and_changes_nothing() {
+    let mut servers = Servers::start();
+    servers.broker("broker-a", "");
+    let users = servers.directory.path().join("users.properties");
+    std::fs::write(&users, "ann=right\n").unwrap();
+    let home = servers.console("console", &format!("usersFile={}", users.display()));
+    let mut browser = Browser::start(servers.directory.path());
+
+    browser.open(&format!("{home}/users"));
+    browser.wait_for("(document.querySelector('[name=name]').value = 'ann') && (document.querySelector('[name=password]').value = 'right')");
+    browser.press("Sign in");
+    browser.wait_for_text("Authentication is off on broker-a");
+    assert!(!browser.read("document.body.innerText").contains("New user"));
+    for name in ["ann", "no such user"] {
+        let guess = post("sign-in", &json!({"name": name, "password": "guess"}));
+        let responses = browser.read(&format!("Promise.all([...Array(12)].map(() => {guess})).then(String)"));
+        assert!(responses.contains("429 ") && responses.contains("too many failed sign-ins"), "{responses}");
+    }
+    for path in ["user/create", "user", "user/delete", "permission", "permission/delete"] {
+        let response = browser.read(&post(path, &json!({"name": "x", "password": "y"})));
+        assert!(response.starts_with("403 "), "{path}: {response}");
+    }
+}
