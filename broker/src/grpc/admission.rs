@@ -91,9 +91,9 @@ impl Admissions {
         }
         let claim = Claim::of(call);
         if claim.access_key.is_empty() && authenticator.is_exempt(call) {
-            return Admission::Now(authenticator.owners.claim(id, "", now));
+            return Admission::Now(authenticator.clients.insert(id, "", now));
         }
-        let turn = if authenticator.owners.owns(&claim.access_key, id) {
+        let turn = if authenticator.clients.contains(&claim.access_key, id) {
             Turn::find_or_add(&mut turns.of_clients, id, call)
         } else {
             Turn::find_or_add(&mut turns.of_users, &claim.access_key, call)
@@ -176,7 +176,7 @@ impl Turn {
             return outcome;
         }
         state.next_check_at = None;
-        authenticator.owners.claim(call.client_id().unwrap_or_default(), &claim.access_key, now())?;
+        authenticator.clients.insert(call.client_id().unwrap_or_default(), &claim.access_key, now())?;
         let mut share = call.share();
         state.proven =
             share.grow(call.bytes(), Need::Urgent).is_ok().then(|| (call, now() + PROVEN_FOR, share));

@@ -18,8 +18,8 @@ use remoting::{RemotingError, connection_number};
 use runtime::Runtime;
 
 use super::authorization::Claim;
-use super::client_owners::ClientOwners;
 use super::cluster::Cluster;
+use super::known_clients::KnownClients;
 use super::status::{Outcome, refused, status_of_answer};
 use crate::client::AUTHENTICATE;
 use crate::config::Config;
@@ -58,7 +58,7 @@ pub(super) struct Authenticator {
     requires_user: bool,
     exempt_methods: Vec<&'static str>,
     attempts: Attempts,
-    pub(super) owners: ClientOwners,
+    pub(super) clients: KnownClients,
     pub(super) runtime: Runtime,
 }
 
@@ -89,7 +89,7 @@ impl Authenticator {
                     .map(|(name, _)| *name)
                     .collect(),
                 attempts: Attempts::default(),
-                owners: ClientOwners::default(),
+                clients: KnownClients::default(),
                 runtime: runtime.clone(),
             })
         })

@@ -1,7 +1,5 @@
-//! Which users have authenticated with which client ids.
-//!
-//! Always true: the same id under another user is another client. Leases, sessions and streams name both, so that a user can neither
-//! end another one's client, nor get its commands or its messages.
+//! The pairs of user and client id that have authenticated lately. Such a client does not queue behind wrong passwords that others
+//! try for its user (`admission.rs`).
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -17,9 +15,9 @@ const GENERATION: Duration = Duration::from_secs(120);
 /// The most ids that one user may use in a generation.
 const IDS_MAX: usize = 100_000;
 
-/// The owners of the client ids of one endpoint. It keeps hashes, whose key clients do not know, so that long names take no memory.
+/// The authenticated clients of one endpoint. It keeps hashes, whose key clients do not know, so that long names take no memory.
 #[derive(Debug, Default)]
-pub(super) struct ClientOwners {
+pub(super) struct KnownClients {
     hasher: RandomState,
     generations: Mutex<Generations>,
 }
@@ -48,14 +46,14 @@ impl Generations {
     }
 }
 
-impl ClientOwners {
+impl KnownClients {
     /// Whether the id is known as one of this user.
-    pub(super) fn owns(&self, user: &str, id: &str) -> bool {
+    pub(super) fn contains(&self, user: &str, id: &str) -> bool {
         self.generations.lock().has(self.hasher.hash_one((user, id)))
     }
 
-    /// Notes that an authenticated user uses an id. A call without an id claims nothing.
-    pub(super) fn claim(&self, id: &str, user: &str, now: Instant) -> Outcome<()> {
+    /// Notes that an authenticated user uses an id. A call without an id is ignored.
+    pub(super) fn insert(&self, id: &str, user: &str, now: Instant) -> Outcome<()> {
         if id.is_empty() {
             return Ok(());
         }
@@ -79,21 +77,22 @@ mod tests {
 
     #[test]
     fn a_client_is_known_by_user_and_id_while_it_is_in_use() {
-        let (owners, start) = (ClientOwners::default(), Instant::now());
-        let claim = |user, seconds| owners.claim("c", user, start + Duration::from_secs(seconds)).unwrap();
+        let (clients, start) = (KnownClients::default(), Instant::now());
+        let claim = |user, seconds| clients.insert("c", user, start + Duration::from_secs(seconds)).unwrap();
         claim("alice", 0);
-        assert!(owners.owns("alice", "c") && !owners.owns("bob", "c"));
+        assert!(clients.contains("alice", "c") && !clients.contains("bob", "c"));
         claim("bob", 130);
-        assert!(owners.owns("alice", "c") && owners.owns("bob", "c"));
+        assert!(clients.contains("alice", "c") && clients.contains("bob", "c"));
         claim("bob", 260);
-        assert!(!owners.owns("alice", "c"));
+        assert!(!clients.contains("alice", "c"));
     }
 
     #[test]
     fn a_user_with_too_many_ids_keeps_them_and_hinders_no_other() {
-        let (owners, now) = (ClientOwners::default(), Instant::now());
-        let accepted = (0..=IDS_MAX).filter(|id| owners.claim(&id.to_string(), "alice", now).is_ok()).count();
+        let (clients, now) = (KnownClients::default(), Instant::now());
+        let accepted =
+            (0..=IDS_MAX).filter(|id| clients.insert(&id.to_string(), "alice", now).is_ok()).count();
         assert_eq!(accepted, IDS_MAX);
-        assert!(owners.claim("0", "alice", now).is_ok() && owners.claim("b", "bob", now).is_ok());
+        assert!(clients.insert("0", "alice", now).is_ok() && clients.insert("b", "bob", now).is_ok());
     }
 }
