@@ -35,6 +35,8 @@ use crate::request::{ClientChannel, OnAnswered};
 const NAMES_MAX: usize = 1_000;
 /// How long a request to all broker names waits for one of them. Clients give up after 3 s.
 const BROADCAST_WITHIN: Duration = Duration::from_millis(2_500);
+/// How long a producer's first transactional send waits for its registration at all broker names.
+const REGISTRATION_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The memory of a name in a list, beside its bytes.
 const NAME_BYTES: usize = 64;
 
@@ -213,8 +215,17 @@ impl GrpcClient {
         if !self.add_topic(topic) {
             return Ok(());
         }
-        let reported = self.report(ClientEvent::Called, None).await;
-        reported.inspect_err(|_| self.roles.lock().forget(|roles| &mut roles.topics, topic))
+        let (client, topic) = (Arc::clone(self), topic.to_owned());
+        let reporting = tokio::spawn(of_process(async move {
+            let reported = client.report(ClientEvent::Called, None).await;
+            reported.inspect_err(|_| client.roles.lock().forget(|roles| &mut roles.topics, &topic))
+        }));
+        // A broker name that is slower learns of the producer from this report or a heartbeat, and keeps its checks until then.
+        tokio::time::timeout(REGISTRATION_WAIT_MAX, reporting)
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or(Ok(()))
     }
 
     /// Records a topic that the client produces; false if it is known, or one too many.

@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use futures_util::FutureExt;
 use futures_util::future::Either;
-use grpc::messages::{Code, Status};
+use grpc::messages::Code;
 use net::Network;
 use parking_lot::{Mutex, RwLock};
 use protocol::RemotingCommand;
@@ -95,24 +95,19 @@ impl Cluster {
         caller: Caller,
     ) -> impl Future<Output = Outcome<RemotingCommand>> + use<'a> {
         let local = self.local.iter().find(|upstream| **upstream.name() == *broker);
-        if let Some((upstream, replica)) =
-            local.and_then(|upstream| Some((upstream, upstream.serving_replica()?)))
+        if let Some((upstream, replica)) = local
+            .filter(|upstream| !upstream.is_unlisted_slave())
+            .and_then(|upstream| Some((upstream, upstream.serving_replica()?)))
         {
-            let response = replica.dispatch.call(command, caller);
-            return Either::Left(response.map(|response| {
-                let response =
-                    response.ok_or_else(|| Status::new(Code::InternalServerError, "the request failed"))?;
-                upstream.note(&response);
-                Ok(response)
-            }));
+            return Either::Left(upstream.call_local(replica, command, caller));
         }
-        Either::Right(match self.find(broker) {
+        Either::Right(match self.find(broker).filter(|upstream| !upstream.is_unlisted_slave()) {
             Some(upstream) => upstream.call_remote(command, caller),
             None => self.discover_and_call(broker.to_owned(), command, caller).boxed(),
         })
     }
 
-    /// A handle or a transaction id may name a broker that this endpoint has not used yet.
+    /// A handle or a transaction id may name a broker that this endpoint has not used yet, or the master of its slave.
     async fn discover_and_call(
         self: &Arc<Self>,
         broker: String,
@@ -124,7 +119,10 @@ impl Cluster {
             let _ = self.current_route(topic).await;
         }
         match self.find(&broker) {
-            Some(upstream) => upstream.call_remote(command, caller).await,
+            Some(upstream) => match upstream.serving_replica() {
+                Some(replica) => upstream.call_local(replica, command, caller).await,
+                None => upstream.call_remote(command, caller).await,
+            },
             // A client takes an unknown broker for final, and would not repeat its acknowledgement.
             None if self.name_servers.are_failing() => refused(
                 Code::InternalServerError,

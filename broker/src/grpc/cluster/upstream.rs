@@ -92,6 +92,11 @@ impl Upstream {
         (!is_passed_over).then_some(replica)
     }
 
+    /// Whether it is a slave in this process whose master has not been looked up yet.
+    pub(super) fn is_unlisted_slave(&self) -> bool {
+        self.replicas.first().is_some_and(|replica| replica.is_slave) && self.addresses.lock().is_empty()
+    }
+
     /// Whether a request can be expected to be served without waiting for a connection or an election.
     pub(in crate::grpc) fn is_ready(self: &Arc<Self>) -> bool {
         match self.serving_replica() {
@@ -117,7 +122,7 @@ impl Upstream {
     }
 
     /// Draws conclusions from a response.
-    pub(super) fn note(&self, response: &RemotingCommand) {
+    fn note(&self, response: &RemotingCommand) {
         if ResponseCode::ServiceNotAvailable == response.code {
             self.avoided_until.store(self.dialer.runtime.unix_ms() + AVOID_MS, Relaxed);
         }
@@ -135,6 +140,21 @@ impl Upstream {
         let master =
             known.remove(&MASTER_ID).filter(|master| !addresses.values().any(|other| other == master));
         *known = master.map(|master| (MASTER_ID, master)).into_iter().chain(addresses.clone()).collect();
+    }
+
+    /// Passes a client's request to one of its brokers in this process.
+    pub(super) fn call_local<'a>(
+        &'a self,
+        replica: &'a LocalBroker,
+        command: RemotingCommand,
+        caller: Caller,
+    ) -> impl Future<Output = Outcome<RemotingCommand>> + use<'a> {
+        replica.dispatch.call(command, caller).map(|response| {
+            let response =
+                response.ok_or_else(|| Status::new(Code::InternalServerError, "the request failed"))?;
+            self.note(&response);
+            Ok(response)
+        })
     }
 
     /// Sends a client's request over the link, which is opened first if necessary.

@@ -388,6 +388,29 @@ async fn a_transaction_check_reaches_its_producer_through_the_proxy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_first_transactional_send_does_not_wait_for_a_broker_name_that_hangs() {
+    let world = World::new();
+    let (_names, _brokers) = cluster(&world, 1, "Deals", "TRANSACTION").await;
+    let _other = world.start(2, &[NAMESRV, ("brokerName", "broker-b")]).await;
+    half(&world.client(1, "earlier").await, "links to broker-b").await;
+    world.network.cut("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
+    let client = world.client(1, "p").await;
+    let simulated_second = std::time::Duration::from_secs(1);
+    tokio::time::timeout(simulated_second, half(&client, "1")).await.expect("an answer in time");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_call_at_the_endpoint_of_a_slave_can_be_an_acknowledgement() {
+    let world = World::new();
+    let (_names, _master) = cluster(&world, 1, "T", "NORMAL").await;
+    let _slave = world.start(2, &[NAMESRV, ("brokerRole", "SLAVE"), ("brokerId", "1")]).await;
+    let client = world.client(1, "c").await;
+    client.send(message("T", "hello", |_| {})).await;
+    let received = receive_all(&client, "T").await;
+    assert_eq!(world.client(2, "c").await.ack("T", &received[0]).await, Code::Ok);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_endpoint_of_a_slave_uses_the_master_and_reads_its_own_copy_without_it() {
     let world = World::new();
     let (_names, _master) = cluster(&world, 1, "T", "NORMAL").await;
