@@ -28,7 +28,7 @@ use super::route::check_topic;
 use super::settings::BATCH_MAX;
 use super::sources;
 use super::status::{Outcome, refused};
-use crate::pop::HeldMessage;
+use crate::pop::{HeldMessage, ORDERED};
 
 /// The shortest time for which a receive hides its messages. Source: RocketMQ 5.5.0 `ProxyConfig`.
 const INVISIBLE_MS_MIN: i64 = 10_000;
@@ -119,7 +119,7 @@ async fn pop(shared: &Arc<Shared>, client: &Arc<GrpcClient>, mut asked: Box<Rece
     loop {
         let popped = sources::pop(client, &route, &mut asked.header, (until, asked.names_broker)).await?;
         let Some((broker, answer)) = popped else { return refused(Code::MessageNotFound, "no new message") };
-        if asked.header.order && asked.is_renewed && asked.header.attempt_id.is_some() {
+        if route.entries.len() > 1 && may_be_repeated(&asked, &answer) {
             let others =
                 route.entries.iter().map(|entry| entry.broker.name()).filter(|name| **name != broker);
             others.for_each(|other| return_lost_delivery(client, &asked, Arc::clone(other)));
@@ -129,6 +129,15 @@ async fn pop(shared: &Arc<Shared>, client: &Arc<GrpcClient>, mut asked: Box<Rece
             return Ok(delivery);
         }
     }
+}
+
+/// Whether a receive is an ordered push consumer's, with an attempt id. An endpoint without a replica may learn only from the answer
+/// that the group is ordered.
+fn may_be_repeated(asked: &Receive, answer: &RemotingCommand) -> bool {
+    let is_ordered = |popped: PopMessageResponseHeader| popped.revive_qid == ORDERED;
+    asked.is_renewed
+        && asked.header.attempt_id.is_some()
+        && (asked.header.order || answer.header::<PopMessageResponseHeader>().is_ok_and(is_ordered))
 }
 
 /// An ordered push consumer repeats its attempt id when a response was lost. If another broker name answers the repetition, the lost

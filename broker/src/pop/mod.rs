@@ -37,6 +37,7 @@ pub(crate) use feature::PopFeature;
 pub(crate) use handle_check::{handle_checksum, origin_of_handle};
 pub(crate) use leases::{HeldMessage, LEASE_MS, LeaseAction};
 pub(crate) use popper::{Popper, PopperParts};
+pub(crate) use receipt::ORDERED;
 pub(crate) use requests::{SUSPEND, take_back};
 #[cfg(test)]
 pub(crate) use {modes::RequestModes, table::PopTable};

@@ -13,7 +13,7 @@ use crate::error::BrokerError;
 
 /// The queue in which RocketMQ keeps the deliveries of ordered groups. Consumers send it back, so it marks the kind of a delivery.
 /// Source: RocketMQ `KeyBuilder.POP_ORDER_REVIVE_QUEUE`.
-pub(super) const ORDERED: i32 = 999;
+pub(crate) const ORDERED: i32 = 999;
 /// The same for all others. RocketMQ distributes them over eight queues.
 pub(super) const ORDINARY: i32 = 0;
 

@@ -179,14 +179,15 @@ async fn a_topic_that_is_first_used_while_the_name_servers_are_down_has_all_know
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_ordered_delivery_returns_when_another_broker_name_answers_the_repeated_receive() {
-    // One attempt id begins at each broker name.
-    for attempt in ["0", "1"] {
+    // One attempt id begins at each broker name. The proxy does not know that the group is ordered.
+    for (endpoint, attempt) in [(1, "0"), (1, "1"), (PROXY, "0")] {
         let world = World::new();
         let (_names, _brokers) = cluster(&world, 2, "F", "FIFO").await;
         for number in 1..=2 {
             world.create_group(number, |group| group.consume_message_orderly = true).await;
         }
-        let client = world.client(1, "c").await;
+        let _proxy = proxy(&world, &[]);
+        let client = world.client(endpoint, "c").await;
         let receive = async |attempt: &str| {
             let change = |request: &mut ReceiveMessageRequest| {
                 let broker = grpc::messages::Broker { name: NAMES[0].to_owned(), ..Default::default() };
@@ -197,12 +198,19 @@ async fn a_lost_ordered_delivery_returns_when_another_broker_name_answers_the_re
         };
         // Group 4 has a queue of broker-b, and group 2 one of broker-a.
         client.send(of_group(4, "lost")).await;
+        if endpoint == PROXY {
+            // Its receives begin at each broker name in turn. After this one, the repetition begins at broker-a.
+            client.send(of_group(2, "first")).await;
+            let first = receive("first").await;
+            assert_eq!(bodies(&first), ["first-2"]);
+            assert_eq!(client.ack("F", &first[0]).await, Code::Ok);
+        }
         assert_eq!(bodies(&receive(attempt).await), ["lost-4"]);
         client.send(of_group(2, "new")).await;
         let (repeated, next) = (receive(attempt).await, receive("next").await);
         let mut all = [bodies(&repeated), bodies(&next)].concat();
         all.sort_unstable();
-        assert_eq!(all, ["lost-4", "new-2"], "attempt {attempt}");
+        assert_eq!(all, ["lost-4", "new-2"], "endpoint {endpoint}, attempt {attempt}");
     }
 }
 
