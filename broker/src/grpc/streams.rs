@@ -4,12 +4,13 @@
 //! Always true: a new leader learns of all streams within seconds, whichever endpoints the clients' other calls reach.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
+use grpc::messages::{Code, Status, TelemetryCommand};
 use parking_lot::Mutex;
 use protocol::body::{Body, HeartbeatData};
 use protocol::{RemotingCommand, RequestCode, frame};
@@ -18,6 +19,7 @@ use tokio::sync::Notify;
 
 use super::client::GrpcClient;
 use super::client_commands::failure;
+use super::command_queue::CommandQueue;
 use super::endpoint::Shared;
 use crate::client::relay::{self, ClientEvent, StreamLocation};
 use crate::request::{ClientChannel, success};
@@ -35,6 +37,8 @@ const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
 
 /// A user, a client id, and the number of a stream. A client's newest stream is its last.
 type Key = (Box<str>, Arc<str>, u64);
+/// A stream's client, its location, and the queue of its commands.
+type Entry = (Arc<GrpcClient>, StreamLocation, Weak<CommandQueue>);
 
 /// The open streams.
 #[derive(Debug)]
@@ -46,7 +50,7 @@ pub(super) struct Streams {
 
 #[derive(Debug, Default)]
 struct Open {
-    streams: BTreeMap<Key, (Arc<GrpcClient>, StreamLocation)>,
+    streams: BTreeMap<Key, Entry>,
     last_number: u64,
 }
 
@@ -71,18 +75,18 @@ impl Streams {
     }
 
     /// Adds a stream.
-    pub(super) fn open(&self, client: &Arc<GrpcClient>) -> OpenStream {
+    pub(super) fn open(&self, client: &Arc<GrpcClient>, commands: &Arc<CommandQueue>) -> OpenStream {
         let location =
             StreamLocation { opened_ms: client.shared.parts.runtime.unix_ms(), endpoint: self.endpoint };
         let mut open = self.open.lock();
         open.last_number += 1;
         let key = (client.user().into(), Arc::clone(&client.id), open.last_number);
-        open.streams.insert(key.clone(), (Arc::clone(client), location));
+        open.streams.insert(key.clone(), (Arc::clone(client), location, Arc::downgrade(commands)));
         OpenStream { client: Arc::clone(client), key, location }
     }
 
     fn any_client(&self) -> Option<Arc<GrpcClient>> {
-        self.open.lock().streams.values().next().map(|(client, _)| Arc::clone(client))
+        self.open.lock().streams.values().next().map(|(client, ..)| Arc::clone(client))
     }
 
     /// The client that a command is for. Only the stream that the leader has accepted counts: another one may name the same user and
@@ -96,8 +100,8 @@ impl Streams {
             .lock()
             .streams
             .range(key(0)..=key(u64::MAX))
-            .rfind(|(_, (_, location))| location.opened_ms == opened_ms)
-            .map(|(_, (client, _))| Arc::clone(client))
+            .rfind(|(_, (_, location, _))| location.opened_ms == opened_ms)
+            .map(|(_, (client, ..))| Arc::clone(client))
     }
 
     /// Serves one broker name for as long as there are streams, and returns that name.
@@ -115,9 +119,12 @@ impl Streams {
         loop {
             let _ = tokio::time::timeout(ANNOUNCE_EVERY, is_asked.notified()).await;
             let streams: Vec<_> = self.open.lock().streams.values().cloned().collect();
-            let announce = |(client, location): (Arc<GrpcClient>, StreamLocation)| async move {
-                // The next round repeats it.
-                let _ = client.report_to(broker, ClientEvent::StreamOpen, Some(location)).await;
+            let announce = |(client, location, commands): Entry| async move {
+                // After any other failure the next round repeats it.
+                let reported = client.report_to(broker, ClientEvent::StreamOpen, Some(location)).await;
+                if reported.is_err_and(is_unauthorized) {
+                    end_if_signature_is_void(&client, &commands).await;
+                }
             };
             stream::iter(streams).for_each_concurrent(IN_FLIGHT_MAX, announce).await;
         }
@@ -180,6 +187,26 @@ impl Streams {
     fn relay_request(&self) -> RemotingCommand {
         RemotingCommand::request(RequestCode::RelayCommands)
             .with_ext(relay::ENDPOINT, &self.endpoint.to_string())
+    }
+}
+
+fn is_unauthorized(status: Status) -> bool {
+    status.code == Code::Unauthorized as i32
+}
+
+/// A stream keeps the signature that it was opened with. Once no broker accepts that, after a change of the password or the user, no
+/// leader can learn of the stream. Its client opens the next one with the credentials that it has then.
+async fn end_if_signature_is_void(client: &GrpcClient, commands: &Weak<CommandQueue>) {
+    let Some(authenticator) = &client.shared.authenticator else { return };
+    if client.claim.access_key.is_empty() {
+        return;
+    }
+    let outcome = authenticator.authenticate(&client.claim, client.ends.peer).await;
+    if outcome.is_err_and(is_unauthorized)
+        && let Some(commands) = commands.upgrade()
+    {
+        // A command without content ends the stream.
+        commands.push(TelemetryCommand { status: None, command: None });
     }
 }
 

@@ -88,7 +88,7 @@ pub(super) fn converse(
 }
 
 impl Telemetry {
-    /// What the client gets next; `None` when it has ended its half.
+    /// What the client gets next; `None` when it has ended its half, or its signature no longer counts.
     async fn next(&mut self) -> Option<Result<TelemetryCommand, String>> {
         if self.is_sent_away {
             return None;
@@ -115,7 +115,9 @@ impl Telemetry {
                         _ => {}
                     }
                 }
-                command = poll_fn(|cx| self.commands.poll_next(cx)) => return Some(Ok(command)),
+                command = poll_fn(|cx| self.commands.poll_next(cx)) => {
+                    return command.command.is_some().then_some(Ok(command));
+                }
                 () = self.shared.stops() => {
                     self.is_sent_away = true;
                     let nonce = self.shared.parts.runtime.unix_ms().to_string();
@@ -167,7 +169,8 @@ impl Telemetry {
 
     /// Reports the stream, and what is known of its client, to all leaders.
     fn announce(&mut self) {
-        let entry = self.entry.get_or_insert_with(|| Box::new(self.shared.streams.open(&self.client)));
+        let open = || Box::new(self.shared.streams.open(&self.client, &self.commands));
+        let entry = self.entry.get_or_insert_with(open);
         self.client.report_soon(ClientEvent::Called, entry.location);
     }
 }

@@ -1,13 +1,18 @@
 //! Each call is authenticated by its own headers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use auth::SigningKey;
+use auth::{Credentials, SigningKey};
 use broker::Broker;
 use data_encoding::HEXUPPER;
 use futures_util::future::join_all;
 use futures_util::stream;
 use grpc::messages::*;
+use protocol::body::{Body, SessionCredentials, UserInfo};
+use protocol::json::Json;
+use protocol::{RemotingCommand, RequestCode};
+use remoting::RemotingClient;
 use tokio::time::Instant;
 
 use super::support::{Caller, GROUP, World, bodies, code, message, pass};
@@ -97,6 +102,30 @@ async fn a_running_client_may_change_its_user() {
     assert_eq!(beat(&signed(&connection, "c", "admin", "secret-1")).await, Code::Ok);
     let other = signed(&world.client(1, "c").await, "c", "inner", "secret-2");
     assert_eq!(beat(&other).await, Code::Ok);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_telemetry_stream_ends_when_its_password_is_changed() {
+    let (world, broker, connection) = start(&[]).await;
+    let client = signed(&connection, "c", "admin", "secret-1");
+    let mut telemetry = client.0.converse::<(), StatusOnly>("Telemetry", stream::pending()).await.unwrap();
+    pass(5).await;
+    let secret = SessionCredentials::from_json(br#"{"accessKey":"admin","secretKey":"secret-1"}"#).unwrap();
+    let config =
+        remoting::ClientConfig { credentials: Some(Credentials::from(&secret)), ..Default::default() };
+    let admin = RemotingClient::new(config, world.host(20), Arc::new(remoting::NoRequests));
+    let user = UserInfo {
+        username: "admin".to_owned(),
+        password: Some(protocol::Secret::new("secret-3")),
+        ..UserInfo::default()
+    };
+    let update = RemotingCommand::request(RequestCode::AuthUpdateUser)
+        .with_ext("username", "admin")
+        .with_body(user.encode());
+    assert_eq!(admin.call("10.0.0.1:10911", update, Duration::from_secs(3)).await.unwrap().code, 0);
+    let ended = tokio::time::timeout(Duration::from_secs(40), telemetry.next()).await;
+    assert_eq!(ended.expect("the end of the stream").unwrap(), None);
     broker.stop().await.unwrap();
 }
 
