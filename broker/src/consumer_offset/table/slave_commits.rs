@@ -47,8 +47,12 @@ impl OffsetTable {
         let mut requests = Vec::new();
         self.retain_slave_commits(|name @ (group, topic, queue), commit| {
             let known = at_master(name).unwrap_or(NO_OFFSET);
-            let of_earlier_run =
-                || self.get(group, topic, *queue).filter(|_| known == commit.base && known > 0);
+            let is_unchanged = known == commit.base;
+            let of_earlier_run = || match known {
+                // Without any offset the group would begin at the end of the queue.
+                NO_OFFSET => is_unchanged.then_some(0),
+                _ => self.get(group, topic, *queue).filter(|_| is_unchanged && known > 0),
+            };
             commit.offset = commit.offset.or_else(of_earlier_run).filter(|offset| *offset > known);
             let Some(commit_offset) = commit.offset else { return false };
             let (consumer_group, topic) = ((&**group).into(), (&**topic).into());
