@@ -27,6 +27,9 @@ const CLIENTS_MAX: usize = 500_000;
 const TOPICS_MAX: usize = 1_000;
 /// How long a client and its topics are kept after its last report: Go and Python reopen a telemetry stream only after five minutes.
 const KEPT_FOR: Duration = Duration::from_secs(600);
+/// Endpoints announce their streams every 30 s. One that was not announced for this long gives way to an older one: the report of
+/// its end may have been lost.
+const STREAM_KEPT_FOR: Duration = Duration::from_secs(70);
 /// How long an endpoint may take to confirm a request that needs no response from the client.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(10);
 
@@ -58,6 +61,7 @@ struct State {
     peer: SocketAddr,
     /// Its newest telemetry stream.
     stream: Option<StreamLocation>,
+    stream_reported_at: Instant,
     /// The topics that it produces, from the reports of all endpoints.
     topics: BTreeSet<String>,
     reported_at: Instant,
@@ -108,8 +112,13 @@ impl RelayedClients {
             topics.filter(|topic| !state.topics.contains(topic)).take(free).collect();
         state.topics.extend(new_topics);
         let has_new_topics = state.topics.len() > had_topics;
-        state.stream = had_stream.filter(|known| self.mailboxes.is_open(known.endpoint)).max(stream);
         state.reported_at = self.runtime.now();
+        let is_announced = state.reported_at < state.stream_reported_at + STREAM_KEPT_FOR;
+        let known = had_stream.filter(|known| self.mailboxes.is_open(known.endpoint));
+        state.stream = known.filter(|_| is_announced || stream.is_none()).max(stream);
+        if state.stream == stream {
+            state.stream_reported_at = state.reported_at;
+        }
         let is_alive = event == ClientEvent::Called || is_new || has_new_topics;
         if is_alive {
             (state.peer, state.is_offline) = (request.caller.address(), false);
@@ -153,6 +162,7 @@ impl RelayedClients {
             state: Mutex::new(State {
                 peer,
                 stream: None,
+                stream_reported_at: reported_at,
                 topics: BTreeSet::new(),
                 reported_at,
                 is_offline: false,
