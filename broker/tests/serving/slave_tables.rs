@@ -66,10 +66,10 @@ impl Master {
                 let offset_table = [(MessageQueue::new(&*header.topic, "broker-a", 0), end)].into();
                 done.with_body(TopicStatsTable { offset_table, ..Default::default() }.encode())
             }
-            RequestCode::GetAllConsumerOffset => done.with_body(format!(
-                r#"{{"offsetTable":{{"T@G":{{0:{}}}}}}}"#,
-                self.offset.load(Ordering::Relaxed)
-            )),
+            RequestCode::GetAllConsumerOffset => match self.offset.load(Ordering::Relaxed) {
+                -1 => done.with_body(r#"{"offsetTable":{}}"#),
+                offset => done.with_body(format!(r#"{{"offsetTable":{{"T@G":{{0:{offset}}}}}}}"#)),
+            },
             RequestCode::UpdateConsumerOffset => {
                 let header: UpdateConsumerOffsetRequestHeader = request.header().expect("a header");
                 self.offset.store(header.commit_offset, Ordering::Relaxed);
@@ -181,10 +181,11 @@ async fn a_master_that_returns_takes_over_the_offsets_that_were_committed_at_its
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_slave_hands_its_offsets_over_unless_the_master_has_reset_the_group() {
-    for (at_master, expected) in [(3, 6), (4, 4), (1, 1)] {
+    // -1 stands for no offset.
+    for (before, at_master, expected) in [(3, 3, 6), (3, 4, 4), (3, 1, 1), (-1, -1, 0)] {
         let world = World::new();
         let _names = listen(&world, "10.0.0.9:9876", Arc::new(Names { master: Mutex::new("10.0.0.5") }));
-        let master = Arc::new(Master { offset: 3.into(), ..Master::default() });
+        let master = Arc::new(Master { offset: before.into(), ..Master::default() });
         let _master = listen(&world, "10.0.0.5:10911", Arc::clone(&master) as Arc<dyn Handler>);
         let slave = world.start(&SLAVE).await;
         pass(Duration::from_secs(30)).await;

@@ -72,6 +72,31 @@ async fn checks_find_a_stream_at_another_replica_for_as_long_as_heartbeats_arriv
 }
 
 #[tokio::test(start_paused = true)]
+async fn checks_return_to_an_older_stream_when_the_leader_misses_the_end_of_a_newer_one() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&IMPATIENT).await;
+    world.create_topic(leader, "Deals", "TRANSACTION", 1).await;
+    let [first, second] = followers(leader);
+    let mut older = producer_stream(&world, first).await;
+    pass(1).await;
+    let publishing = settings::PubSub::Publishing(Publishing::default());
+    let _keeps_the_endpoint_known = converse(&world.client(second, "other").await, publishing.clone()).await;
+    let settings = Settings { pub_sub: Some(publishing), ..Settings::default() };
+    let command = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
+    let for_two_seconds = stream::iter([command]).chain(stream::pending()).take_until(pass(2)).boxed();
+    let _newer: Answers<TelemetryCommand> =
+        world.client(second, "p").await.0.converse("Telemetry", for_two_seconds).await.unwrap();
+    pass(1).await;
+    let hosts = [second, leader].map(|number| format!("10.0.0.{number}").parse().unwrap());
+    world.network.refuse(hosts[0], hosts[1]);
+    pass(5).await;
+    world.network.mend(hosts[0], hosts[1]);
+    pass(110).await;
+    let open = half(&world.client(first, "p").await, "open").await;
+    assert_eq!(next_check(&mut older).await, open.transaction_id);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_checks_with_a_producer_that_sent_only_through_the_dead_one() {
     let world = World::new();
     let (leader, _replicas) = world.group(&[("transactionTimeOut", "8000")]).await;
