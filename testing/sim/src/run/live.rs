@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use workloads::Dice;
 use workloads::check::excuse::Promise;
 use workloads::check::log::Drain;
-use workloads::check::{self, Finding};
+use workloads::check::{self, Finding, leases};
 use workloads::history::{Event, FaultNote, Recorder, pair};
 use workloads::view::{ClusterView, Member};
 use workloads::workload::{Field, Run, Workload, administer, check_administration, observe};
@@ -33,6 +33,8 @@ const SETTLES: Duration = Duration::from_secs(20);
 const RESTARTS: Duration = Duration::from_millis(500);
 /// Operations a second: a run has some thousand.
 const RATE: u32 = 6;
+/// The same with push consumers: each message wakes dozens of receives.
+const PUSH_RATE: u32 = 2;
 /// A factor for the pauses of clients, compared with real processes.
 const CALM: u32 = 30;
 
@@ -144,7 +146,14 @@ async fn load(
 ) -> Result<Vec<Drain>, String> {
     let (stop, stopped) = watch::channel(false);
     let mut field = Field::new(Arc::clone(view), recorder.clone(), dice.fork("workload"), stopped);
-    (field.rate, field.calm, field.body_bytes) = (RATE, CALM, scenario.body_bytes);
+    let (rate, settles) = if scenario.workload.is_push() {
+        (PUSH_RATE, SETTLES + leases::CALM_NEEDED)
+    } else {
+        (RATE, SETTLES)
+    };
+    (field.rate, field.calm, field.body_bytes) = (rate, CALM, scenario.body_bytes);
+    let view_of = |group| Arc::new(cluster.lock().view_of(group, &view.runtime));
+    field.other_names = scenario.shape.groups().skip(1).map(view_of).collect();
     let prepared = async {
         while !workload.prepare(&field).await {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -162,7 +171,7 @@ async fn load(
         lanes.spawn(administer(field.clone()));
     }
     Injector::new(cluster, view, recorder, &mut dice.fork("sick")).run(&scenario.faults).await;
-    tokio::time::sleep(SETTLES).await;
+    tokio::time::sleep(settles).await;
     let _ = stop.send(true);
     while lanes.join_next().await.is_some() {}
     workload.drain(&field).await.map_err(|why| format!("the messages cannot be read at the end: {why}"))

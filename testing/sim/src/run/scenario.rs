@@ -18,10 +18,16 @@ const LARGE_BODY_BYTES: usize = 8_192;
 /// How many of a hundred runs have clients that speak gRPC.
 const GRPC_PERCENT: u64 = 20;
 
+/// How many of a hundred runs over gRPC have push consumers.
+const PUSH_PERCENT: u64 = 40;
+
+/// How many of a hundred runs over gRPC get several broker names, whichever cluster their seed has drawn.
+const SEVERAL_NAMES_PERCENT: u64 = 25;
+
 /// How many of a hundred runs have brokers with ASYNC_FLUSH.
 const ASYNC_PERCENT: u64 = 25;
 
-/// How many of a hundred runs with one broker name have clients of the library. All runs with several have them.
+/// How many of a hundred runs have clients of the library, beside those whose seed has drawn several broker names.
 const LIBRARY_PERCENT: u64 = 20;
 
 /// How many of a hundred runs with a Raft group have a replica that holds the group at version 1.
@@ -84,6 +90,9 @@ impl Scenario {
         };
         // With other workloads, consumers need every message.
         let has_library = matches!(shape, Shape::Groups(_)) || dice.fork("library").chance(LIBRARY_PERCENT);
+        let mut names = dice.fork("broker names");
+        let has_several = workload.is_grpc() && names.chance(SEVERAL_NAMES_PERCENT);
+        let shape = if has_several { Shape::Groups(2 + u8::from(names.chance(35))) } else { shape };
         let expires = workload == Kind::Log && chosen.chance(50) && !has_library;
         let body_bytes = if expires { LARGE_BODY_BYTES } else { BODY_BYTES };
         let is_administered = chosen.chance(50);
@@ -143,13 +152,14 @@ fn draw_last_fault(dice: &mut Dice, shape: Shape, expires: bool) -> Option<LastF
 
 /// A workload whose clients speak gRPC, or one of the others.
 fn draw_workload(dice: &Dice, chosen: &mut Dice) -> Kind {
-    let of_protocol = |is_grpc: bool| -> Vec<Kind> {
-        Kind::ALL.into_iter().map(|(_, kind)| kind).filter(|kind| kind.is_grpc() == is_grpc).collect()
-    };
+    let others: Vec<Kind> =
+        Kind::ALL.into_iter().map(|(_, kind)| kind).filter(|kind| !kind.is_grpc()).collect();
     let mut protocol = dice.fork("protocol");
-    let other = *chosen.pick(&of_protocol(false)).expect("there are workloads");
+    let other = *chosen.pick(&others).expect("there are workloads");
     if protocol.chance(GRPC_PERCENT) {
-        return *protocol.pick(&of_protocol(true)).expect("there are workloads");
+        let is_push = dice.fork("push").chance(PUSH_PERCENT);
+        let kinds = if is_push { [Kind::Push, Kind::PushFifo] } else { [Kind::Receive, Kind::Fifo] };
+        return *protocol.pick(&kinds).expect("there are workloads");
     }
     other
 }

@@ -11,6 +11,7 @@ pub mod delay;
 pub mod excuse;
 pub mod fifo;
 mod finding;
+pub mod leases;
 pub mod log;
 pub mod order;
 pub mod panics;

@@ -81,6 +81,7 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], rules: PopRu
     let mut delivered: HashMap<u64, u64> = HashMap::new();
     let mut held: HashMap<StoredMessage, Vec<&Operation>> = HashMap::new();
     let mut hidden: HashMap<StoredMessage, Vec<&Operation>> = HashMap::new();
+    let mut terminated: HashMap<u32, u64> = HashMap::new();
     let with_earlier = if rules.is_ordered { come_with_earlier(operations) } else { HashSet::new() };
     for operation in operations {
         match operation.call {
@@ -97,6 +98,9 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], rules: PopRu
             }
             Call::Hide { queue, offset, value, .. } => {
                 hidden.entry((value, queue, offset)).or_default().push(operation);
+            }
+            Call::Disconnect { is_announced: true } => {
+                terminated.insert(operation.process, operation.invoked);
             }
             _ => {}
         }
@@ -123,7 +127,9 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], rules: PopRu
         holders.sort_unstable_by_key(|holder| holder.invoked);
         let hidden = hidden.get(place).map_or(&[][..], Vec::as_slice);
         for pair in holders.windows(2).filter(|pair| !with_earlier.contains(&pair[1].op)) {
-            let first = Hold::of(pair[0], pair[1].invoked, hidden, rules);
+            let mut first = Hold::of(pair[0], pair[1].invoked, hidden, rules);
+            // A consumer that terminates releases its messages.
+            first.until = terminated.get(&pair[0].process).map_or(first.until, |at| first.until.min(*at));
             judge(place.0, &first, pair[1], &moments, rules, &mut finding);
         }
     }

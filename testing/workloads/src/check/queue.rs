@@ -64,7 +64,8 @@ pub fn check(operations: &[Operation], rules: QueueRules) -> Finding {
             | Call::LogEnd { .. }
             | Call::Tail { .. }
             | Call::Acknowledge { .. }
-            | Call::Hide { .. } => {}
+            | Call::Hide { .. }
+            | Call::Disconnect { .. } => {}
         }
     }
     deliveries(&sent, &delivered, &mut finding);

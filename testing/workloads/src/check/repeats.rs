@@ -2,13 +2,14 @@
 //!
 //! Only the documented cases excuse a message that is stored twice (`docs/guarantees.md`): a fault may have broken the connection over
 //! which an answer was on its way, or the master of a slave died, or the leader died between a dead letter and its acknowledgement.
+//! With several broker names, a retry may also reach another name than the first attempt.
 //! How long the send took, and how many leaders died, excuses nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::Finding;
 use super::spans::{Span, spans};
-use crate::history::{Call, FaultNote, Operation, Outcome};
+use crate::history::{Call, FaultNote, Operation, Outcome, QUEUES_PER_NAME};
 use crate::view::Mode;
 
 /// Set in the value of a dead letter, so that the history can tell it from the message that it was.
@@ -108,8 +109,16 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], mode: Mode) 
         let is_near = |fault: &Span<'_>| {
             fault.from <= until && operation.invoked <= fault.to.saturating_add(AFTERMATH_US)
         };
-        let excuses = if value & DEAD == 0 { is_excuse } else { excuses_dead_letter };
-        let is_excused = faults.iter().any(|fault| is_near(fault) && excuses(fault, mode));
+        let names: BTreeSet<u32> = twice.iter().map(|(queue, _)| queue / QUEUES_PER_NAME).collect();
+        let excuses = |fault: &Span<'_>| {
+            if value & DEAD != 0 {
+                return excuses_dead_letter(fault, mode);
+            }
+            // Faults aim at the leader of the first broker name. For the other names, its process may be only an endpoint.
+            let is_endpoint_lost = names.last() > Some(&0) && DEATHS.contains(&fault.nemesis);
+            names.len() == twice.len() || is_endpoint_lost || is_excuse(fault, mode)
+        };
+        let is_excused = faults.iter().any(|fault| is_near(fault) && excuses(fault));
         finding.documented(is_excused, "stored twice", || {
             format!("value {value}, sent from {} to {until} us, is at {twice:?}", operation.invoked)
         });
@@ -162,6 +171,14 @@ mod tests {
         }
         let verdict = |nemesis| check(&run, &fault(1, nemesis, 9_999_000), Mode::Raft).verdict;
         assert_eq!((verdict("Kill(Leader)"), verdict("Transfer")), (Verdict::Valid, Verdict::Invalid));
+    }
+
+    #[test]
+    fn a_retry_may_reach_another_broker_name_during_a_fault() {
+        let mut run = run(100, &[3, 4]);
+        run[2].call = Call::Consume { consumer: 0, queue: QUEUES_PER_NAME, offset: 4, value: 7 };
+        assert_eq!(check(&run, &fault(1, "Transfer", 9_999_000), Mode::Raft).verdict, Verdict::Valid);
+        assert_eq!(check(&run, &[], Mode::Raft).verdict, Verdict::Invalid);
     }
 
     #[test]

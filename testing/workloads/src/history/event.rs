@@ -3,6 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Where a topic is on several broker names, the numbers of each name's queues begin at a multiple of this.
+pub const QUEUES_PER_NAME: u32 = 1_000;
+
 /// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -140,6 +143,11 @@ pub enum Call {
         value: u64,
         /// How long.
         hidden_ms: u64,
+    },
+    /// A push consumer ends, and cancels its receives.
+    Disconnect {
+        /// Whether it calls NotifyClientTermination, which releases its messages.
+        is_announced: bool,
     },
 }
 

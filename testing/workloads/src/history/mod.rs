@@ -7,7 +7,7 @@ mod file;
 mod operation;
 mod recorder;
 
-pub use event::{Answer, Call, Event, FaultNote, FaultPhase, Key, Kind, Placed};
+pub use event::{Answer, Call, Event, FaultNote, FaultPhase, Key, Kind, Placed, QUEUES_PER_NAME};
 pub use file::{Writing, read, write};
 pub use operation::{Faults, Operation, Outcome, pair};
 pub use recorder::{Ended, Recorded, Recorder};

@@ -32,6 +32,8 @@ pub struct Tally {
 pub struct Field {
     /// The servers and their addresses.
     pub cluster: Arc<ClusterView>,
+    /// The cluster's other broker names. Only gRPC workloads use them.
+    pub other_names: Vec<Arc<ClusterView>>,
     /// Requests that are not part of the history.
     pub probe: Probe,
     /// The history.
@@ -75,6 +77,7 @@ impl Field {
         Self {
             probe: Probe::new(cluster.clone()),
             cluster,
+            other_names: Vec::new(),
             recorder,
             rate: 100,
             calm: 1,
@@ -91,6 +94,11 @@ impl Field {
     /// A client with its own connections, for one lane or a few.
     pub fn wire(&self) -> Wire {
         Wire::new(self.cluster.clone())
+    }
+
+    /// All broker names.
+    pub(super) fn broker_names(&self) -> impl Iterator<Item = &Arc<ClusterView>> {
+        std::iter::once(&self.cluster).chain(&self.other_names)
     }
 
     /// A new process number.

@@ -98,15 +98,19 @@ pub enum Kind {
     Pop,
     /// Transactions that are committed, rolled back, or left open until the broker checks back.
     Transaction,
-    /// Clients over gRPC that receive, acknowledge, hide for longer and give up messages at any replica.
+    /// Clients over gRPC that receive, acknowledge, hide for longer and give up messages at any endpoint.
     Receive,
     /// The same for message groups and an ordered consumer group.
     Fifo,
+    /// Push consumers over gRPC that die while they hold messages.
+    Push,
+    /// The same for message groups and an ordered consumer group.
+    PushFifo,
 }
 
 impl Kind {
     /// Every workload with its name on the command line.
-    pub const ALL: [(&'static str, Self); 10] = [
+    pub const ALL: [(&'static str, Self); 12] = [
         ("log", Self::Log),
         ("register", Self::Register),
         ("queue", Self::Queue),
@@ -117,11 +121,18 @@ impl Kind {
         ("transaction", Self::Transaction),
         ("receive", Self::Receive),
         ("fifo", Self::Fifo),
+        ("push", Self::Push),
+        ("pushfifo", Self::PushFifo),
     ];
 
     /// Whether its clients speak gRPC.
     pub fn is_grpc(self) -> bool {
-        matches!(self, Self::Receive | Self::Fifo)
+        matches!(self, Self::Receive | Self::Fifo) || self.is_push()
+    }
+
+    /// Whether its consumers are push consumers over gRPC.
+    pub fn is_push(self) -> bool {
+        matches!(self, Self::Push | Self::PushFifo)
     }
 
     /// Its name.
@@ -147,6 +158,8 @@ impl Kind {
             Self::Transaction => Box::new(transaction::TransactionWorkload),
             Self::Receive => Box::new(grpc::ReceiveWorkload),
             Self::Fifo => Box::new(grpc::FifoWorkload),
+            Self::Push => Box::new(grpc::PushWorkload { is_ordered: false }),
+            Self::PushFifo => Box::new(grpc::PushWorkload { is_ordered: true }),
         }
     }
 }

@@ -102,7 +102,8 @@ impl LogHistory {
                 | Call::LogEnd { .. }
                 | Call::Consume { .. }
                 | Call::Acknowledge { .. }
-                | Call::Hide { .. } => {}
+                | Call::Hide { .. }
+                | Call::Disconnect { .. } => {}
             }
         }
         history

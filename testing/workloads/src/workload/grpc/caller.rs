@@ -1,19 +1,26 @@
 //! Sends each call once, and classifies its outcome.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grpc::Client;
+use futures_util::{StreamExt, stream};
+use grpc::GrpcError;
 use grpc::messages::receive_message_response::Content;
+use grpc::messages::telemetry_command::Command;
 use grpc::messages::{
     AckMessageEntry, AckMessageRequest, AckMessageResponse, ChangeInvisibleDurationRequest,
-    ChangeInvisibleDurationResponse, Code, ForwardMessageToDeadLetterQueueRequest,
-    ForwardMessageToDeadLetterQueueResponse, Message, MessageQueue, ReceiveMessageRequest,
-    ReceiveMessageResponse, Resource, SendMessageRequest, SendMessageResponse, Status,
+    ChangeInvisibleDurationResponse, ClientType, Code, ForwardMessageToDeadLetterQueueRequest,
+    ForwardMessageToDeadLetterQueueResponse, HeartbeatRequest, HeartbeatResponse, Message, MessageQueue,
+    NotifyClientTerminationRequest, NotifyClientTerminationResponse, QueryAssignmentRequest,
+    QueryAssignmentResponse, QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest,
+    ReceiveMessageResponse, Resource, SendMessageRequest, SendMessageResponse, Settings, Status,
+    TelemetryCommand,
 };
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::balancer::Balancer;
+use crate::Dice;
 use crate::history::{Answer, Ended};
 use crate::view::{ClusterView, Member};
 use crate::workload::body;
@@ -26,12 +33,9 @@ const REFUSED: i32 = 40_000;
 /// Codes from this one on say that the server could not finish a call.
 const UNKNOWN: i32 = 50_000;
 
-/// A client with a connection to each replica that it has called.
-pub(super) struct Caller {
-    cluster: Arc<ClusterView>,
-    id: String,
-    connections: BTreeMap<Member, Client>,
-}
+/// A client behind a load balancer. Clones share its connections.
+#[derive(Clone)]
+pub(super) struct Caller(Arc<Balancer>);
 
 /// Which messages a consumer asks for.
 #[derive(Clone, Debug)]
@@ -39,17 +43,23 @@ pub(super) struct Wanted {
     pub(super) topic: String,
     pub(super) group: &'static str,
     pub(super) count_max: i32,
-    /// How long no other consumer gets them.
-    pub(super) invisible: Duration,
+    /// How long no other consumer gets them; `None` lets the broker renew them.
+    pub(super) invisible: Option<Duration>,
     /// How long the server may wait for a message.
     pub(super) polling: Duration,
-    /// The same again when the answer to an attempt was lost.
-    pub(super) attempt: String,
+}
+
+impl Wanted {
+    pub(super) fn is_push(&self) -> bool {
+        self.invisible.is_none()
+    }
 }
 
 /// A message as its consumer got it.
 #[derive(Clone, Debug)]
 pub(super) struct Received {
+    /// The broker name that has it.
+    pub(super) broker: String,
     pub(super) queue: u32,
     pub(super) offset: u64,
     pub(super) value: u64,
@@ -69,83 +79,122 @@ pub(super) enum Reply {
 }
 
 impl Caller {
-    pub(super) fn new(cluster: &Arc<ClusterView>, id: String) -> Self {
-        Self { cluster: Arc::clone(cluster), id, connections: BTreeMap::new() }
+    /// A client with this id, whose calls go to these endpoints.
+    pub(super) fn new(
+        cluster: &Arc<ClusterView>,
+        endpoints: impl IntoIterator<Item = Member>,
+        id: String,
+        dice: Dice,
+    ) -> Self {
+        Self(Arc::new(Balancer::new(cluster, endpoints, id, dice)))
     }
 
-    async fn connected(&mut self, member: Member) -> Result<Client, Ended> {
-        if let Some(client) = self.connections.get(&member) {
-            return Ok(client.clone());
-        }
-        let address = self.cluster.broker(member).to_string();
-        let connecting = Client::connect(&self.cluster.network, &address, &self.id);
-        let client = match timeout(WAIT_MAX, connecting).await {
-            Ok(connected) => connected.map_err(|error| Ended::Unknown(error.to_string()))?,
-            Err(_) => return Err(Ended::Unknown("no connection".to_owned())),
-        };
-        // As Java's client, this one makes a new message id for each send.
-        let client = client.with_header("x-mq-language", "JAVA");
-        self.connections.insert(member, client.clone());
-        Ok(client)
-    }
-
-    /// Makes a call and returns all pieces of its answer. A connection that gave none in time is closed.
+    /// Makes a call and returns all pieces of its answer, or why there is none.
     async fn ask<A: prost::Message + Default>(
-        &mut self,
-        member: Member,
+        &self,
         method: &str,
         request: &impl prost::Message,
         wait_max: Duration,
-    ) -> Result<Vec<A>, Ended> {
-        let client = self.connected(member).await?;
-        let answered = timeout(wait_max, async { client.ask(method, request).await?.all().await }).await;
-        let why = match answered {
+    ) -> Result<Vec<A>, String> {
+        let endpoint = self.0.next();
+        let call = async {
+            let client = self.0.connect(endpoint).await?;
+            let client = client.with_header("grpc-timeout", &format!("{}m", wait_max.as_millis()));
+            client.ask(method, request).await?.all().await
+        };
+        let why = match timeout(wait_max, call).await {
             Ok(Ok(pieces)) => return Ok(pieces),
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer".to_owned(),
         };
-        self.connections.remove(&member);
-        Err(Ended::Unknown(why))
+        self.0.discard(endpoint);
+        Err(why)
     }
 
-    /// Makes a call, and returns how it ended.
+    /// Makes a call, and returns the status of its answer, or why there is none.
     async fn tell<A: prost::Message + Default>(
-        &mut self,
-        member: Member,
+        &self,
         method: &str,
         request: &impl prost::Message,
         status: impl FnOnce(A) -> Option<Status>,
-    ) -> Ended {
-        match self.ask(member, method, request, WAIT_MAX).await {
-            Ok(mut pieces) => pieces.pop().and_then(status).map_or_else(no_status, |status| ended(&status)),
-            Err(ended) => ended,
+    ) -> Result<Status, String> {
+        let answer = self.ask(method, request, WAIT_MAX).await?.pop();
+        answer.and_then(status).ok_or_else(|| "the answer has no status".to_owned())
+    }
+
+    /// The queues of a topic on all broker names; `None` without a successful answer.
+    pub(super) async fn route(&self, topic: &str) -> Option<Vec<MessageQueue>> {
+        let request = QueryRouteRequest { topic: Some(Resource::named(topic)), endpoints: None };
+        let answer: QueryRouteResponse = self.ask("QueryRoute", &request, WAIT_MAX).await.ok()?.pop()?;
+        (answer.status?.code == Code::Ok as i32).then_some(answer.message_queues)
+    }
+
+    /// The queues that a push consumer shall receive from; `None` without an answer.
+    pub(super) async fn assignments(&self, wanted: &Wanted) -> Option<Vec<MessageQueue>> {
+        let (topic, group) = (Some(Resource::named(&wanted.topic)), Some(Resource::named(wanted.group)));
+        let request = QueryAssignmentRequest { topic, group, endpoints: None };
+        let answer: QueryAssignmentResponse =
+            self.ask("QueryAssignment", &request, WAIT_MAX).await.ok()?.pop()?;
+        answer.assignments.into_iter().map(|assignment| assignment.message_queue).collect()
+    }
+
+    /// Sends a heartbeat. Clients ignore its outcome.
+    pub(super) async fn heartbeat(&self, kind: ClientType, group: Option<&str>) {
+        let request = HeartbeatRequest { group: group.map(Resource::named), client_type: kind as i32 };
+        let _ = self.ask::<HeartbeatResponse>("Heartbeat", &request, WAIT_MAX).await;
+    }
+
+    /// Opens a telemetry stream with these settings, and reads it until it ends.
+    pub(super) async fn telemetry(&self, settings: Settings) {
+        let endpoint = self.0.next();
+        // The connection keeps the client's half of the stream, which has to end with this future.
+        let (_open, closed) = oneshot::channel::<()>();
+        let first = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
+        let requests = stream::iter([first]).chain(stream::pending()).take_until(closed);
+        let read = async {
+            let mut commands = self.0.connect(endpoint).await?.converse("Telemetry", requests).await?;
+            while let Some(TelemetryCommand { .. }) = commands.next().await? {}
+            Ok::<(), GrpcError>(())
+        };
+        if read.await.is_err() {
+            self.0.discard(endpoint);
         }
     }
 
+    /// Says that a consumer of this group ends.
+    pub(super) async fn terminate(&self, group: &str) -> Ended {
+        let request = NotifyClientTerminationRequest { group: Some(Resource::named(group)) };
+        let status = |answer: NotifyClientTerminationResponse| answer.status;
+        ended(self.tell("NotifyClientTermination", &request, status).await)
+    }
+
     /// Sends a message.
-    pub(super) async fn send(&mut self, member: Member, message: Message) -> Ended {
+    pub(super) async fn send(&self, message: Message) -> Ended {
         let request = SendMessageRequest { messages: vec![message] };
         let status = |mut answer: SendMessageResponse| answer.entries.pop()?.status;
-        self.tell(member, "SendMessage", &request, status).await
+        ended(self.tell("SendMessage", &request, status).await)
     }
 
     /// Receives messages; `None` without a successful answer.
-    pub(super) async fn receive(&mut self, member: Member, wanted: &Wanted) -> Option<Vec<Received>> {
+    pub(super) async fn receive(
+        &self,
+        wanted: &Wanted,
+        queue: &MessageQueue,
+        attempt: String,
+    ) -> Option<Vec<Received>> {
         let request = ReceiveMessageRequest {
             group: Some(Resource::named(wanted.group)),
-            message_queue: Some(MessageQueue {
-                topic: Some(Resource::named(&wanted.topic)),
-                ..MessageQueue::default()
-            }),
+            message_queue: Some(queue.clone()),
+            filter_expression: None,
             batch_size: wanted.count_max,
-            invisible_duration: Some(duration(wanted.invisible)),
+            invisible_duration: wanted.invisible.map(duration),
+            auto_renew: wanted.is_push(),
             long_polling_timeout: Some(duration(wanted.polling)),
-            attempt_id: Some(wanted.attempt.clone()),
-            ..ReceiveMessageRequest::default()
+            attempt_id: Some(attempt),
         };
         let wait_max = WAIT_MAX + wanted.polling;
         let pieces: Vec<ReceiveMessageResponse> =
-            self.ask(member, "ReceiveMessage", &request, wait_max).await.ok()?;
+            self.ask("ReceiveMessage", &request, wait_max).await.ok()?;
         let mut received = Vec::new();
         for piece in pieces {
             match piece.content? {
@@ -158,22 +207,16 @@ impl Caller {
         Some(received)
     }
 
-    /// Answers for a message.
-    pub(super) async fn reply(
-        &mut self,
-        member: Member,
-        (topic, group): (&str, &str),
-        handle: &str,
-        reply: Reply,
-    ) -> Ended {
-        let (topic, group) = (Some(Resource::named(topic)), Some(Resource::named(group)));
+    /// Answers for a message. Also returns whether the broker has refused the receipt handle.
+    pub(super) async fn reply(&self, wanted: &Wanted, handle: &str, reply: Reply) -> (Ended, bool) {
+        let (topic, group) = (Some(Resource::named(&wanted.topic)), Some(Resource::named(wanted.group)));
         let receipt_handle = handle.to_owned();
-        match reply {
+        let status = match reply {
             Reply::Done => {
                 let entries = vec![AckMessageEntry { receipt_handle, ..AckMessageEntry::default() }];
                 let request = AckMessageRequest { group, topic, entries };
                 let status = |mut answer: AckMessageResponse| answer.entries.pop()?.status;
-                self.tell(member, "AckMessage", &request, status).await
+                self.tell("AckMessage", &request, status).await
             }
             Reply::Hide(time) => {
                 let request = ChangeInvisibleDurationRequest {
@@ -184,7 +227,7 @@ impl Caller {
                     ..ChangeInvisibleDurationRequest::default()
                 };
                 let status = |answer: ChangeInvisibleDurationResponse| answer.status;
-                self.tell(member, "ChangeInvisibleDuration", &request, status).await
+                self.tell("ChangeInvisibleDuration", &request, status).await
             }
             Reply::ToDeadLetters => {
                 let request = ForwardMessageToDeadLetterQueueRequest {
@@ -194,9 +237,11 @@ impl Caller {
                     ..ForwardMessageToDeadLetterQueueRequest::default()
                 };
                 let status = |answer: ForwardMessageToDeadLetterQueueResponse| answer.status;
-                self.tell(member, "ForwardMessageToDeadLetterQueue", &request, status).await
+                self.tell("ForwardMessageToDeadLetterQueue", &request, status).await
             }
-        }
+        };
+        let is_invalid = status.as_ref().is_ok_and(|status| status.code == Code::InvalidReceiptHandle as i32);
+        (ended(status), is_invalid)
     }
 }
 
@@ -204,11 +249,11 @@ fn duration(time: Duration) -> grpc::messages::Duration {
     grpc::messages::Duration::from_ms(i64::try_from(time.as_millis()).unwrap_or(i64::MAX))
 }
 
-fn no_status() -> Ended {
-    Ended::Unknown("the answer has no status".to_owned())
-}
-
-fn ended(status: &Status) -> Ended {
+fn ended(status: Result<Status, String>) -> Ended {
+    let status = match status {
+        Ok(status) => status,
+        Err(why) => return Ended::Unknown(why),
+    };
     let why = || format!("code {}: {}", status.code, status.message);
     match status.code {
         code if code == Code::Ok as i32 => Ended::Ok(Answer::Done),
@@ -222,10 +267,13 @@ fn ended(status: &Status) -> Ended {
 fn read(message: Message) -> Option<Received> {
     let value = body::value(&message.body).unwrap_or(Answer::GARBLED);
     let system = message.system_properties?;
+    let handle = system.receipt_handle?;
     Some(Received {
+        // A receive covers all broker names, and only the handle says which one has responded.
+        broker: handle.split(' ').nth(5)?.to_owned(),
         queue: u32::try_from(system.queue_id).ok()?,
         offset: u64::try_from(system.queue_offset?).ok()?,
         value,
-        handle: system.receipt_handle?,
+        handle,
     })
 }

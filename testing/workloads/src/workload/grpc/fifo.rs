@@ -3,13 +3,11 @@
 
 use std::time::Duration;
 
-use super::consumer::{Consumer, HELD_ALONE};
+use super::simple_consumer::{HELD_ALONE, SimpleConsumer};
 use super::{prepare, producer};
 use crate::check::log::Drain;
 use crate::check::{Finding, fifo, order, pop, repeats};
-use crate::history::Call;
 use crate::workload::field::Field;
-use crate::workload::pace::Pace;
 use crate::workload::{Boxed, Run, Workload, lanes};
 
 const GROUP: &str = "JepsenFifo";
@@ -32,13 +30,9 @@ impl Workload for FifoWorkload {
     }
 
     fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let count = Pace::lanes(field.rate);
-        let producers = lanes(0..count, |stream| {
-            let group = move |_| Some(format!("group {stream}"));
-            let send = move |value| Call::SendOrdered { stream, value };
-            producer::produce(field.clone(), (stream, count), group, send)
-        });
-        producers.chain(lanes(0..CONSUMERS, |lane| consume(field.clone(), lane, false))).collect()
+        let mut all = producer::of_groups(field);
+        all.extend(lanes(0..CONSUMERS, |lane| consume(field.clone(), lane, false)));
+        all
     }
 
     fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
@@ -50,46 +44,47 @@ impl Workload for FifoWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        let rules = pop::PopRules::new(run.mode.is_raft(), HELD_ALONE);
-        let rules = pop::PopRules {
-            is_effect_known: true,
-            is_delivery_logged: run.mode.is_raft(),
-            is_ordered: true,
-            ..rules
-        };
-        vec![
-            order::check(run.operations),
-            fifo::check(run.operations),
-            pop::check(run.operations, run.faults, rules),
-            repeats::check(run.operations, run.faults, run.mode),
-        ]
+        check(&run, HELD_ALONE)
     }
 }
 
+/// Judges a run with an ordered group whose consumers have each message to themselves for at least `held_alone`.
+pub(super) fn check(run: &Run<'_>, held_alone: Duration) -> Vec<Finding> {
+    let rules = pop::PopRules::new(run.mode.is_raft(), held_alone);
+    let rules = pop::PopRules {
+        is_effect_known: true,
+        is_delivery_logged: run.mode.is_raft(),
+        is_ordered: true,
+        ..rules
+    };
+    vec![
+        order::check(run.operations),
+        fifo::check(run.operations),
+        pop::check(run.operations, run.faults, rules),
+        repeats::check(run.operations, run.faults, run.mode),
+    ]
+}
+
 async fn consume(field: Field, lane: u32, is_end: bool) {
-    let dice = field.dice.fork(&format!("fifo consumer {lane}, {is_end}"));
-    let mut consumer = Consumer::new(&field, GROUP, dice);
+    let mut dice = field.dice.fork(&format!("fifo consumer {lane}, {is_end}"));
+    let mut consumer = SimpleConsumer::start(&field, &field.cluster.topic, GROUP, dice.fork("balancer"));
     while !field.stopped() {
-        let mut delivery = consumer.receive().await.into_iter();
-        for held in delivery.by_ref() {
-            let luck = if is_end { 100 } else { consumer.dice.below(100) };
+        for held in consumer.receive().await {
+            let luck = if is_end { 100 } else { dice.below(100) };
             if luck < 2 {
-                consumer.leave(&held);
                 break;
             }
             if luck < 6 {
                 // The message takes longer than it is hidden.
-                tokio::time::sleep(Duration::from_secs(consumer.dice.between(1, 6))).await;
-                if !consumer.hide(&held, HIDDEN).await {
-                    consumer.leave(&held);
+                tokio::time::sleep(Duration::from_secs(dice.between(1, 6))).await;
+                if !held.hide(HIDDEN).await {
                     break;
                 }
-                tokio::time::sleep(Duration::from_secs(consumer.dice.between(3, 12))).await;
+                tokio::time::sleep(Duration::from_secs(dice.between(3, 12))).await;
             }
-            if !consumer.acknowledge(held).await {
+            if !held.acknowledge().await {
                 break;
             }
         }
-        delivery.for_each(|held| consumer.leave(&held));
     }
 }

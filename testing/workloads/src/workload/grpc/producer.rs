@@ -1,20 +1,41 @@
 //! Producers that repeat a send without a successful answer, as RocketMQ's 5.x clients do.
 
-use grpc::messages::{Encoding, Message, MessageType, Resource, SystemProperties, Timestamp};
+use grpc::messages::{ClientType, Encoding, Message, MessageType, Resource, SystemProperties, Timestamp};
 
 use super::caller::Caller;
+use super::session::Session;
 use crate::history::{Call, Ended};
-use crate::view::Member;
-use crate::workload::field::{Field, Target};
+use crate::workload::field::Field;
 use crate::workload::pace::Pace;
-use crate::workload::{Wire, body};
+use crate::workload::{Boxed, Wire, body, lanes};
 
 /// How often a message is sent at most. Source: RocketMQ's 5.x clients, `ProducerBuilder.setMaxAttempts`.
 const ATTEMPTS_MAX: usize = 3;
 
+/// One message in this many has a message group, which an ordinary consumer group ignores.
+const GROUPED_EVERY: u64 = 4;
+
+/// Producers of messages with and without a message group.
+pub(super) fn of_any(field: &Field) -> Vec<Boxed<()>> {
+    let count = Pace::lanes(field.rate);
+    let group = |value: u64| value.is_multiple_of(GROUPED_EVERY).then(|| format!("group {}", value % 16));
+    let send = |value| Call::Send { queue: 0, value };
+    lanes(0..count, |lane| produce(field.clone(), (lane, count), group, send)).collect()
+}
+
+/// Producers of one message group each.
+pub(super) fn of_groups(field: &Field) -> Vec<Boxed<()>> {
+    let count = Pace::lanes(field.rate);
+    let producer = |stream| {
+        let group = move |_| Some(format!("group {stream}"));
+        produce(field.clone(), (stream, count), group, move |value| Call::SendOrdered { stream, value })
+    };
+    lanes(0..count, producer).collect()
+}
+
 /// Sends unique values until the lanes end. `message_group` chooses the group of each message, if it has one; `call` is what the history
 /// says of it.
-pub(super) async fn produce(
+async fn produce(
     field: Field,
     (lane, lanes): (u32, u32),
     message_group: impl Fn(u64) -> Option<String>,
@@ -23,25 +44,26 @@ pub(super) async fn produce(
     let process = field.process();
     let dice = field.dice.fork(&format!("producer {lane}"));
     let mut pace = Pace::new(field.rate, lanes, lane, dice.fork("pace"));
-    let mut target = Target::new(&field.cluster, true, dice.fork("target"));
-    let mut caller = Caller::new(&field.cluster, format!("producer-{process}"));
+    let id = format!("producer-{process}");
+    let caller = Caller::new(&field.cluster, field.cluster.members(), id, dice.fork("balancer"));
+    let _session = Session::start(&caller, ClientType::Producer, &field.cluster.topic, None);
     let mut sequence = 0;
     while field.next_turn(&mut pace).await {
         let value = u64::from(process) << 32 | sequence;
         sequence += 1;
         let message = message(&field, value, message_group(value));
-        let ended = field.record(process, call(value), send(&mut caller, || target.next(), &message)).await;
+        let ended = field.record(process, call(value), send(&caller, &message)).await;
         if matches!(ended, Ended::Ok(_)) {
             field.acknowledged(value);
         }
     }
 }
 
-/// Sends a message to one replica after the other until one acknowledges it.
-async fn send(caller: &mut Caller, mut member: impl FnMut() -> Member, message: &Message) -> Ended {
+/// Sends a message to one endpoint after the other until one acknowledges it.
+async fn send(caller: &Caller, message: &Message) -> Ended {
     let mut outcome = Ended::Fail("it was not sent".to_owned());
     for _ in 0..ATTEMPTS_MAX {
-        match caller.send(member(), message.clone()).await {
+        match caller.send(message.clone()).await {
             done @ Ended::Ok(_) => return done,
             // An attempt of unknown outcome may have stored the message, whatever became of the others.
             unknown @ Ended::Unknown(_) => outcome = unknown,

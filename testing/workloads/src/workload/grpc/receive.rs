@@ -1,17 +1,16 @@
 //! *receive*: consumers of any message that acknowledge each, hide what takes long, leave some alone, and give some up. Their receipt handles
-//! are used at any replica, up to half a minute after the delivery.
+//! are used at any endpoint, up to half a minute after the delivery.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::consumer::{Consumer, HELD_ALONE, InHand};
+use super::consumer::InHand;
+use super::simple_consumer::{HELD_ALONE, SimpleConsumer};
 use super::{prepare, producer};
 use crate::check::log::Drain;
 use crate::check::{Finding, pop, repeats};
-use crate::history::Call;
 use crate::workload::field::Field;
-use crate::workload::pace::Pace;
 use crate::workload::{Boxed, Run, Workload, lanes};
 
 const GROUP: &str = "JepsenReceivers";
@@ -20,9 +19,6 @@ const UNDERTAKERS: &str = "JepsenUndertakers";
 
 /// Consumers of the group.
 const CONSUMERS: u32 = 3;
-
-/// One message in this many has a message group, which an ordinary consumer group ignores.
-const GROUPED_EVERY: u64 = 4;
 
 /// For how long a consumer hides a message that takes long.
 const HIDDEN: Duration = Duration::from_secs(20);
@@ -39,11 +35,9 @@ impl Workload for ReceiveWorkload {
     }
 
     fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let count = Pace::lanes(field.rate);
-        let group = |value: u64| value.is_multiple_of(GROUPED_EVERY).then(|| format!("group {}", value % 16));
-        let send = |value| Call::Send { queue: 0, value };
-        let producers = lanes(0..count, |lane| producer::produce(field.clone(), (lane, count), group, send));
-        producers.chain(lanes(0..=CONSUMERS, |lane| consume(field.clone(), lane, false))).collect()
+        let mut all = producer::of_any(field);
+        all.extend(lanes(0..=CONSUMERS, |lane| consume(field.clone(), lane, false)));
+        all
     }
 
     fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
@@ -55,13 +49,15 @@ impl Workload for ReceiveWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        let rules = pop::PopRules::new(run.mode.is_raft(), HELD_ALONE);
-        let rules = pop::PopRules { is_effect_known: true, ..rules };
-        vec![
-            pop::check(run.operations, run.faults, rules),
-            repeats::check(run.operations, run.faults, run.mode),
-        ]
+        check(&run, HELD_ALONE)
     }
+}
+
+/// Judges a run with an ordinary group whose consumers have each message to themselves for at least `held_alone`.
+pub(super) fn check(run: &Run<'_>, held_alone: Duration) -> Vec<Finding> {
+    let rules = pop::PopRules::new(run.mode.is_raft(), held_alone);
+    let rules = pop::PopRules { is_effect_known: true, ..rules };
+    vec![pop::check(run.operations, run.faults, rules), repeats::check(run.operations, run.faults, run.mode)]
 }
 
 /// What a consumer still does with a message that it has in hand.
@@ -77,43 +73,38 @@ enum Step {
 
 /// Receives messages and answers for them. The last lane consumes the dead letters.
 async fn consume(field: Field, lane: u32, is_end: bool) {
-    let dice = field.dice.fork(&format!("receiver {lane}, {is_end}"));
+    let mut dice = field.dice.fork(&format!("receiver {lane}, {is_end}"));
     let is_undertaker = lane == CONSUMERS;
     let mut consumer = if is_undertaker {
-        Consumer::of_dead_letters(&field, GROUP, UNDERTAKERS, dice)
+        SimpleConsumer::start(&field, &format!("%DLQ%{GROUP}"), UNDERTAKERS, dice.fork("balancer"))
     } else {
-        Consumer::new(&field, GROUP, dice)
+        SimpleConsumer::start(&field, &field.cluster.topic, GROUP, dice.fork("balancer"))
     };
     let mut in_hand: Vec<(Instant, Step, InHand)> = Vec::new();
     while !field.stopped() {
         for held in consumer.receive().await {
             if is_end || is_undertaker {
-                consumer.acknowledge(held).await;
+                held.acknowledge().await;
                 continue;
             }
-            match plan(&mut consumer.dice) {
-                Some((after, step)) => in_hand.push((Instant::now() + after, step, held)),
-                None => consumer.leave(&held),
+            if let Some((after, step)) = plan(&mut dice) {
+                in_hand.push((Instant::now() + after, step, held));
             }
         }
         let now = Instant::now();
         let due: Vec<_> = in_hand.extract_if(.., |(at, ..)| *at <= now).collect();
         for (_, step, held) in due {
             match step {
-                Step::Acknowledge => _ = consumer.acknowledge(held).await,
-                Step::Forward => consumer.forward(held).await,
-                Step::Hide(rest) if consumer.hide(&held, HIDDEN).await => {
+                Step::Acknowledge => _ = held.acknowledge().await,
+                Step::Forward => held.forward().await,
+                Step::Hide(rest) if held.hide(HIDDEN).await => {
                     in_hand.push((Instant::now() + rest, Step::Acknowledge, held));
                 }
-                Step::Hide(_) => consumer.leave(&held),
-                Step::GiveBack => {
-                    consumer.hide(&held, Duration::from_secs(1)).await;
-                    consumer.leave(&held);
-                }
+                Step::Hide(_) => {}
+                Step::GiveBack => _ = held.hide(Duration::from_secs(1)).await,
             }
         }
     }
-    in_hand.iter().for_each(|(_, _, held)| consumer.leave(held));
 }
 
 /// What a consumer does with a message, and after which time; `None` leaves it alone.

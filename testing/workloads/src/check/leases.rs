@@ -1,0 +1,195 @@
+//! Push consumers: no message stays hidden without a living holder, and a living holder keeps its message (docs/adr/0042).
+//!
+//! A fault may lose a delivery or delay a heartbeat, which no client sees. So times are measured only in calm periods.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use super::finding::Finding;
+use super::spans::spans;
+use crate::history::{Call, FaultNote, Operation, Outcome};
+
+/// A message without a living holder is visible after this time at the latest.
+pub const LEASE: Duration = Duration::from_secs(60);
+const LEASE_US: u64 = LEASE.as_secs() * 1_000_000;
+
+/// A waiting consumer gets a visible message within this time.
+const DELIVERY_US: u64 = 3_000_000;
+
+/// A calm period begins so long after a fault. Until then, a long poll of a dead endpoint may still take messages.
+const AFTERMATH_US: u64 = 25_000_000;
+
+/// The time after its last fault that a run needs to show a message that stays hidden.
+pub const CALM_NEEDED: Duration = Duration::from_micros(AFTERMATH_US + LEASE_US + DELIVERY_US);
+
+/// What one delivery hides: a queue of an ordered group, or else the message at an offset of a queue.
+type Hidden = (u32, Option<u64>);
+
+/// Judges a run in which a push consumer waits for messages at all times.
+pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_ordered: bool) -> Finding {
+    let mut finding = Finding::new("leases");
+    let calm = calm_periods(faults);
+    let mut sent: HashMap<u64, u64> = HashMap::new();
+    let mut disconnects = Vec::new();
+    for operation in operations {
+        match operation.call {
+            Call::Send { value, .. } | Call::SendOrdered { value, .. } => {
+                sent.insert(value, end_of(operation));
+            }
+            Call::Disconnect { .. } => disconnects.push(operation.invoked),
+            _ => {}
+        }
+    }
+    let is_overdue = |unheld_since: u64, at: u64| {
+        // A response that is in flight when its consumer disconnects is lost, and its messages come one lease later.
+        let is_lost_at = |lost: &u64| at.abs_diff(lost + LEASE_US) <= DELIVERY_US;
+        let lost = disconnects.iter().copied().filter(is_lost_at).filter(|lost| *lost >= unheld_since);
+        let until = lost.min().unwrap_or(at);
+        calm.iter().any(|calm| {
+            until.min(calm.end).saturating_sub(unheld_since.max(calm.start)) > LEASE_US + DELIVERY_US
+        })
+    };
+    let kind =
+        if is_ordered { "queue stuck without a living holder" } else { "hidden without a living holder" };
+    let hidden = |queue, offset| -> Hidden { (queue, (!is_ordered).then_some(offset)) };
+    let mut held_until: HashMap<Hidden, u64> = HashMap::new();
+    let mut last: BTreeMap<(u32, u64), (u64, &Operation)> = BTreeMap::new();
+    let mut answered: HashSet<(u32, u64)> = HashSet::new();
+    for operation in operations {
+        match operation.call {
+            Call::Acknowledge { queue, offset, .. } if operation.outcome != Outcome::Fail => {
+                answered.insert((queue, offset));
+            }
+            Call::Consume { queue, offset, value, .. } => {
+                let held = held_until.entry(hidden(queue, offset)).or_default();
+                let (since, at) = (sent.get(&value).map_or(*held, |sent| *sent.max(held)), operation.invoked);
+                *held = end_of(operation).max(*held);
+                if is_overdue(since, at) {
+                    finding
+                        .anomaly(kind, || format!("value {value} in queue {queue}, from {since} to {at} us"));
+                }
+                answered.remove(&(queue, offset));
+                if let Some((_, before)) = last.insert((queue, offset), (value, operation))
+                    && at + DELIVERY_US < end_of(before)
+                    && calm.iter().any(|calm| calm.contains(&before.invoked) && calm.contains(&at))
+                {
+                    finding.anomaly("taken from a living holder", || {
+                        format!("value {value} in queue {queue}, held from {} us, at {at} us", before.invoked)
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+    let end = disconnects.last().copied().unwrap_or(0);
+    for ((queue, offset), (value, _)) in last.iter().filter(|(message, _)| !answered.contains(message)) {
+        let since = held_until[&hidden(*queue, *offset)];
+        if is_overdue(since, end) {
+            finding.anomaly(kind, || format!("value {value} in queue {queue}, from {since} us to the end"));
+        }
+    }
+    finding
+}
+
+fn end_of(operation: &Operation) -> u64 {
+    operation.returned.unwrap_or(u64::MAX)
+}
+
+/// The times without a fault or its aftermath.
+fn calm_periods(faults: &[(u64, FaultNote)]) -> Vec<Range<u64>> {
+    let mut faults = spans(faults);
+    faults.sort_by_key(|fault| fault.from);
+    let (mut periods, mut since) = (Vec::new(), 0);
+    for fault in faults {
+        periods.push(since..fault.from);
+        since = fault.to.saturating_add(AFTERMATH_US).max(since);
+    }
+    periods.push(since..u64::MAX);
+    periods
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::FaultPhase;
+
+    const HIDDEN: &str = "hidden without a living holder";
+    const SECOND: u64 = 1_000_000;
+
+    fn operation(call: Call, seconds: Range<u64>) -> Operation {
+        let (invoked, returned) = (seconds.start * SECOND, Some(seconds.end * SECOND));
+        Operation {
+            op: 0,
+            process: 0,
+            invoked,
+            returned,
+            outcome: Outcome::Ok,
+            call,
+            answer: None,
+            error: None,
+        }
+    }
+
+    fn send(value: u64) -> Operation {
+        operation(Call::Send { queue: 0, value }, 0..0)
+    }
+
+    fn hold(value: u64, seconds: Range<u64>) -> Operation {
+        operation(Call::Consume { consumer: 0, queue: 0, offset: value, value }, seconds)
+    }
+
+    fn disconnect(second: u64) -> Operation {
+        operation(Call::Disconnect { is_announced: false }, second..second)
+    }
+
+    fn fault(seconds: Range<u64>) -> [(u64, FaultNote); 2] {
+        let note =
+            |phase| FaultNote { id: 1, nemesis: "kill".into(), phase, nodes: vec![], what: String::new() };
+        [
+            (seconds.start * SECOND, note(FaultPhase::Installed)),
+            (seconds.end * SECOND, note(FaultPhase::Healed)),
+        ]
+    }
+
+    #[test]
+    fn a_dead_consumers_message_comes_again_within_a_lease_of_calm() {
+        let late = |again, faults: &[(u64, FaultNote)]| {
+            check(&[send(1), hold(1, 1..100), hold(1, again..again)], faults, false).of(HIDDEN)
+        };
+        assert_eq!((late(163, &[]), late(164, &[])), (0, 1));
+        assert_eq!((late(238, &fault(140..150)), late(239, &fault(140..150))), (0, 1));
+        assert_eq!(late(200, &fault(170..180)), 1, "a later fault is no excuse");
+    }
+
+    #[test]
+    fn a_message_that_never_comes_again_is_found_unless_it_was_acknowledged() {
+        let done = operation(Call::Acknowledge { queue: 0, offset: 1, value: 1 }, 2..2);
+        assert_eq!(check(&[send(1), hold(1, 1..2), disconnect(200)], &[], false).of(HIDDEN), 1);
+        assert_eq!(check(&[send(1), hold(1, 1..2), done, disconnect(200)], &[], false).of(HIDDEN), 0);
+    }
+
+    #[test]
+    fn a_disconnect_excuses_only_the_delivery_one_lease_later() {
+        let late =
+            |lost, again| check(&[send(1), disconnect(lost), hold(1, again..again)], &[], false).of(HIDDEN);
+        assert_eq!((late(50, 110), late(50, 100), late(50, 120), late(70, 130)), (0, 1, 1, 1));
+    }
+
+    #[test]
+    fn an_ordered_queue_waits_for_its_holder_and_no_longer() {
+        let stuck = |next| {
+            let history = [send(1), send(2), hold(1, 1..100), hold(2, next..next)];
+            check(&history, &[], true).of("queue stuck without a living holder")
+        };
+        assert_eq!((stuck(163), stuck(164)), (0, 1));
+    }
+
+    #[test]
+    fn a_living_holder_loses_its_message_only_after_a_fault() {
+        let taken = |faults: &[(u64, FaultNote)]| {
+            check(&[send(1), hold(1, 1..80), hold(1, 61..61)], faults, false).of("taken from a living holder")
+        };
+        assert_eq!((taken(&[]), taken(&fault(10..11))), (1, 0));
+    }
+}
