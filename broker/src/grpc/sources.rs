@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use disk::{Bug, planted};
 use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
@@ -96,6 +97,9 @@ fn in_turn<'a>(
     }
     if !names_broker && brokers.iter().any(|broker| broker.replica().is_some()) {
         brokers.retain(|broker| broker.replica().is_some());
+    }
+    if planted(Bug::ReceiveFromOneName) {
+        brokers.truncate(1);
     }
     // An ordered consumer repeats its attempt id when a response was lost. The same broker name then repeats its messages.
     let turn = match header.attempt_id.as_deref().filter(|id| header.order && !id.is_empty()) {

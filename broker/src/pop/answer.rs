@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use disk::{Bug, planted};
 use tokio::sync::oneshot;
 
 use super::deliveries::{Delivery, Known};
@@ -142,6 +143,7 @@ impl Popper {
         }
         let QueueState { consumption, inherited_ms, .. } = &mut *state;
         let is_over = |last: Delivery| match answer {
+            Answer::StillHeld { .. } if planted(Bug::UnconfirmedRenewed) => false,
             Answer::StillHeld { .. } => popped_ms <= *inherited_ms || now_ms - popped_ms >= RENEWED_MS_MAX,
             // A push consumer's message is its own until the next delivery, even if its lease has expired.
             _ => receipt.expires && last.visible_ms <= now_ms && !last.held_by.is_client(),

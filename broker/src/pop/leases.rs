@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use disk::{Bug, planted};
 use parking_lot::Mutex;
 use protocol::header::{ChangeInvisibleTimeRequestHeader, HeldMessagesRequestHeader};
 use protocol::{RemotingCommand, RequestCode};
@@ -186,6 +187,13 @@ pub(super) fn held_messages(popper: &Arc<Popper>, request: &Request) -> request:
         }
     };
     match action {
+        LeaseAction::Confirm if planted(Bug::LeaseWithoutHeartbeat) => {
+            popper.lease(consumer, listed(), RENEWED_MS_MAX);
+        }
+        LeaseAction::Renew if planted(Bug::UnconfirmedRenewed) => {
+            popper.lease(consumer, popper.held_by(consumer)?, LEASE_MS);
+        }
+        LeaseAction::Renew if planted(Bug::HeartbeatIgnored) => {}
         LeaseAction::Confirm => popper.lease(consumer, listed(), 0),
         LeaseAction::Renew => popper.lease(consumer, popper.parts.leases.take(consumer), LEASE_MS),
         LeaseAction::Release => answer_all(popper.held_by(consumer)?, Answer::After { ms: 0 }),

@@ -111,6 +111,14 @@ pub enum Bug {
     FounderForgotten,
     /// A leader uses the latest group version although a member cannot read it.
     GroupVersionIgnored,
+    /// A push consumer's message stays invisible although that consumer sends no heartbeats.
+    LeaseWithoutHeartbeat,
+    /// A heartbeat renews every delivery that names its consumer, also inherited and unconfirmed ones.
+    UnconfirmedRenewed,
+    /// A heartbeat renews no delivery.
+    HeartbeatIgnored,
+    /// A receive covers only the first broker name of its topic.
+    ReceiveFromOneName,
 }
 
 /// Whether this process has that bug: never.
@@ -182,6 +190,10 @@ mod chosen {
         ("no-disk-reserve", Bug::NoDiskReserve),
         ("founder-forgotten", Bug::FounderForgotten),
         ("group-version-ignored", Bug::GroupVersionIgnored),
+        ("lease-without-heartbeat", Bug::LeaseWithoutHeartbeat),
+        ("unconfirmed-renewed", Bug::UnconfirmedRenewed),
+        ("heartbeat-ignored", Bug::HeartbeatIgnored),
+        ("receive-from-one-name", Bug::ReceiveFromOneName),
     ];
 
     static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {

@@ -36,6 +36,7 @@ const MISTAKES: &[Planted] = &[
     bug("order-goes-on", &["fifo"]),
     bug("order-unlogged", &["group", "fifo"]),
     bug("group-version-ignored", &["group", "heldback"]),
+    bug("lease-without-heartbeat", &["push"]),
 ];
 
 /// Bugs that the product once had.
@@ -58,6 +59,9 @@ const OLD_FAULTS: &[Planted] = &[
     bug("retry-guessed", &["group", "reuse"]),
     bug("retry-ignores-properties", &["reuse"]),
     bug("retry-outlives-first-copy", &["reuse"]),
+    bug("unconfirmed-renewed", &["group", "pushfifo"]),
+    bug("heartbeat-ignored", &["push"]),
+    bug("receive-from-one-name", &["groups", "receive"]),
 ];
 
 /// Bugs that seeds reach too rarely, each with the arguments of `cargo test` for a test that fails with it.
