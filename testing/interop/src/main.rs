@@ -40,7 +40,7 @@ use crate::table::Outcome;
 
 /// Drives unmodified RocketMQ clients and servers against ours.
 #[derive(Parser, Debug)]
-#[command(name = "interop")]
+#[command(name = "interop", version)]
 struct Options {
     /// Run only rows whose name contains this.
     filter: Option<String>,

@@ -30,7 +30,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "mqbench", about = "Load generator and benchmarks for RocketMQ-compatible brokers")]
+#[command(name = "mqbench", version, about = "Load generator and benchmarks for RocketMQ-compatible brokers")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
