@@ -2,6 +2,7 @@
 
 use crate::call::Command;
 use crate::command::*;
+use crate::{backup, produce, tail};
 
 /// All commands, in the order in which RocketMQ lists them; Trireme's own stand beside related ones.
 pub(crate) const ALL: &[&Command] = &[
@@ -24,6 +25,7 @@ pub(crate) const ALL: &[&Command] = &[
     &raft_status::COMMAND,
     &wait_for_replica::COMMAND,
     &ready::COMMAND,
+    &backup::COMMAND,
     &broker_status::COMMAND,
     &query_msg_by_id::COMMAND,
     &query_msg_by_key::COMMAND,
@@ -36,6 +38,8 @@ pub(crate) const ALL: &[&Command] = &[
     &send_msg_status::COMMAND,
     &send_message::COMMAND,
     &consume_message::COMMAND,
+    &produce::COMMAND,
+    &tail::COMMAND,
     &broker_consume_stats::COMMAND,
     &producer_connection::COMMAND,
     &consumer_connection::COMMAND,

@@ -6,6 +6,7 @@
 //!
 //! The public modules are the requests themselves, which the console makes too.
 
+mod backup;
 mod call;
 mod command;
 mod commands;
@@ -13,6 +14,7 @@ mod error;
 mod export;
 pub mod groups;
 mod help;
+pub mod message_json;
 mod message_text;
 pub mod messages;
 pub mod offsets;
@@ -20,12 +22,16 @@ mod options;
 mod output;
 mod pretty;
 mod printable;
+mod produce;
 pub mod reset;
 mod running_info;
 mod sending;
 pub mod session;
 pub mod story;
+mod suggestion;
+mod tail;
 mod text;
+mod topic_brokers;
 pub mod topics;
 pub mod trace;
 mod track;
@@ -88,7 +94,9 @@ fn run_command(command: &Command, words: &[String], out: &mut dyn Write) -> u8 {
     let given = match Given::parse(command.options, words) {
         Ok(given) => given,
         Err(misuse) => {
-            complain(&format!("{misuse}\n{}", help::usage(command)));
+            let meant =
+                options::meant(command.options, words).map(|long| format!("Did you mean --{long}?\n"));
+            complain(&format!("{misuse}\n{}{}", meant.unwrap_or_default(), help::usage(command)));
             return MISUSED;
         }
     };
@@ -146,7 +154,17 @@ fn print(out: &mut dyn Write, text: &str) -> u8 {
 
 fn unknown(name: &str) -> u8 {
     complain(&format!("The sub command {name} not exist.\n"));
+    let names = commands::ALL.iter().map(|command| command.name).chain(["help", "--help", "--version"]);
+    match suggestion::nearest(name, names) {
+        Some(meant) => complain(&format!("Did you mean {meant}?\n")),
+        None => complain("mqadmin help lists all commands.\n"),
+    }
     MISUSED
+}
+
+/// Tells of a likely mistake on standard error. Output and exit code stay as they are, because scripts read those.
+fn warn(text: &str) {
+    complain(&format!("warning: {text}\n"));
 }
 
 fn complain(text: &str) {

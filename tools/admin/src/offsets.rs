@@ -140,6 +140,26 @@ impl PullStatus {
     }
 }
 
+/// A pull that commits no offset and does not wait.
+pub(crate) fn pull_header(queue: &MessageQueue, expression: &str, offset: i64) -> PullMessageRequestHeader {
+    PullMessageRequestHeader {
+        consumer_group: TOOLS_GROUP.into(),
+        topic: queue.topic.as_str().into(),
+        queue_id: queue.queue_id,
+        queue_offset: offset,
+        max_msg_nums: PULL_MESSAGES_MAX,
+        sys_flag: PULL_HAS_SUBSCRIPTION,
+        commit_offset: 0,
+        suspend_timeout_millis: 0,
+        subscription: Some(expression.into()),
+        sub_version: 0,
+        expression_type: Some(protocol::body::EXPRESSION_TAG.into()),
+        max_msg_bytes: None,
+        request_source: None,
+        proxy_froward_client_id: None,
+    }
+}
+
 /// Pulls once, without waiting for messages to come.
 pub async fn pull(
     session: &Session,
@@ -168,20 +188,8 @@ pub async fn pull_each(
     mut each: impl FnMut(MessageExt),
 ) -> Result<(PullStatus, i64), AdminError> {
     let header = PullMessageRequestHeader {
-        consumer_group: TOOLS_GROUP.into(),
-        topic: queue.topic.as_str().into(),
-        queue_id: queue.queue_id,
-        queue_offset: offset,
         max_msg_nums: i32::try_from(count).unwrap_or(PULL_MESSAGES_MAX).clamp(1, PULL_MESSAGES_MAX),
-        sys_flag: PULL_HAS_SUBSCRIPTION,
-        commit_offset: 0,
-        suspend_timeout_millis: 0,
-        subscription: Some(expression.into()),
-        sub_version: 0,
-        expression_type: Some(protocol::body::EXPRESSION_TAG.into()),
-        max_msg_bytes: None,
-        request_source: None,
-        proxy_froward_client_id: None,
+        ..pull_header(queue, expression, offset)
     };
     let answer =
         session.exchange(address, RemotingCommand::request_with(RequestCode::PullMessage, &header)).await?;

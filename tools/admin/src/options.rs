@@ -8,6 +8,8 @@ use std::str::FromStr;
 
 use anyhow::Context;
 
+use crate::suggestion::nearest;
+
 /// Whether an option has to be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
@@ -167,6 +169,18 @@ impl Given {
     }
 }
 
+/// The long name of the option that a mistyped word of a refused command line is nearest to.
+pub(crate) fn meant(options: &[Opt], words: &[String]) -> Option<&'static str> {
+    let all = || options.iter().chain([&NAME_SERVERS, &HELP, &JSON]);
+    let names = words.iter().filter(|word| word.starts_with('-'));
+    let names = names.filter_map(|word| word.trim_start_matches('-').split('=').next());
+    let mut unknown = names.filter(|name| !all().any(|option| [option.short, option.long].contains(name)));
+    unknown.find_map(|name| {
+        let other_case = all().find(|option| !name.is_empty() && option.short.eq_ignore_ascii_case(name));
+        other_case.map(|option| option.long).or_else(|| nearest(name, all().map(|option| option.long)))
+    })
+}
+
 /// The option that a word names, and the value that is part of the word.
 fn find(options: &[Opt], word: &str) -> Result<(Opt, Option<String>), Misuse> {
     let Some(name) =
@@ -240,6 +254,16 @@ mod tests {
         assert_eq!(parse("-x 1 -t T").unwrap_err().to_string(), "Unrecognized option: -x");
         assert_eq!(parse("-c C -t").unwrap_err().to_string(), "Missing argument for option: t");
         assert_eq!(parse("-c C stray -t T").unwrap_err().to_string(), "Unexpected word: stray");
+    }
+
+    #[test]
+    fn a_mistyped_option_suggests_the_nearest() {
+        let meant = |line: &str| meant(OPTIONS, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        for line in ["-c C --topci T", "-c C -topci T", "--topics=T", "-T T"] {
+            assert_eq!(meant(line), Some("topic"), "{line}");
+        }
+        assert_eq!(meant("--cluster C"), Some("clusterName"));
+        assert_eq!(meant("-c C -x"), None);
     }
 
     #[test]

@@ -13,6 +13,11 @@ pub(crate) trait Output: Write {
 
     /// Writes what only people need: the names of columns, rules between sections.
     fn heading(&mut self, text: &str) -> io::Result<()>;
+
+    /// Writes a line that is JSON already.
+    fn json_line(&mut self, line: &str) -> io::Result<()> {
+        self.write_all(line.as_bytes())
+    }
 }
 
 /// Text, as RocketMQ prints it.
@@ -88,6 +93,10 @@ impl Output for JsonLines<'_> {
 
     fn heading(&mut self, _text: &str) -> io::Result<()> {
         Ok(())
+    }
+
+    fn json_line(&mut self, line: &str) -> io::Result<()> {
+        self.out.write_all(line.as_bytes())
     }
 }
 

@@ -69,6 +69,11 @@ impl Session {
         self.client.stop().await;
     }
 
+    /// Whether its requests carry a user's signature.
+    pub(crate) fn is_signed(&self) -> bool {
+        self.credentials.is_some()
+    }
+
     /// All name servers.
     pub fn name_servers(&self) -> Result<&[String], AdminError> {
         if self.name_servers.is_empty() { Err(AdminError::NoNameServer) } else { Ok(&self.name_servers) }

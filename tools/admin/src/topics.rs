@@ -9,7 +9,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, perm, topic};
 
 use crate::error::AdminError;
 use crate::session::Session;
-use crate::text;
+use crate::{suggestion, text, warn};
 
 /// Where the name server keeps the queues of ordered topics. Source: RocketMQ `NamesrvUtil`.
 pub const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
@@ -18,6 +18,23 @@ pub const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
 pub async fn all(session: &Session) -> Result<TopicList, AdminError> {
     let request = RemotingCommand::request(RequestCode::GetAllTopicListFromNameServer);
     session.name_server_body(request).await
+}
+
+/// The end of an error's text that names the topic nearest to an unknown one; empty without one.
+pub(crate) async fn hint(session: &Session, unknown: &str) -> String {
+    let known = all(session).await.map(|list| list.topic_list).unwrap_or_default();
+    suggestion::hint(unknown, known.iter().map(String::as_str))
+}
+
+/// Warns of write queues that consumers do not read.
+pub(crate) fn warn_of_unread_queues(config: &TopicConfig) {
+    let TopicConfig { topic_name, read_queue_nums: read, write_queue_nums: write, .. } = config;
+    if write > read {
+        warn(&format!(
+            "topic {topic_name} has more write queues ({write}) than read queues ({read}): \
+             consumers get no messages from queue {read} or above until readQueueNums is {write}"
+        ));
+    }
 }
 
 /// Creates or changes a topic at one broker.

@@ -120,11 +120,19 @@ fn java_list<'a>(list: impl Iterator<Item = &'a str>) -> String {
 
 async fn delete(call: Call<'_>) -> anyhow::Result<()> {
     let access_key = call.given.need("a");
+    let mut may_exist = false;
     for address in call.brokers().await? {
+        let request = RemotingCommand::request(RequestCode::GetBrokerClusterAclConfig);
+        let known = call.session.body_of::<GetBrokerClusterAclConfigResponseBody>(&address, request).await;
+        may_exist |= !known
+            .is_ok_and(|known| known.plain_access_configs.iter().all(|one| one.access_key != access_key));
         let header = DeleteAccessConfigRequestHeader { access_key: access_key.into() };
         let request = RemotingCommand::request_with(RequestCode::DeleteAclConfig, &header);
         call.session.ask(&address, request).await?;
         writeln!(call.out, "delete plain access config account from {address} success.")?;
+    }
+    if !may_exist {
+        crate::warn(&format!("account {access_key} does not exist"));
     }
     writeln!(call.out, "account's accesskey is:{access_key}")?;
     Ok(())

@@ -8,6 +8,7 @@ use protocol::{RemotingCommand, RequestCode};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::{Output, Shown};
+use crate::warn;
 
 const BROKER: Opt = Opt::value("b", "brokerAddr", "at this broker").one_of();
 const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
@@ -105,9 +106,18 @@ fn about(code: RequestCode, subject: &str, resource: Option<&str>) -> RemotingCo
 }
 
 async fn delete(call: Call<'_>) -> anyhow::Result<()> {
+    let (subject, resource) = (call.given.need("s"), call.given.value("r"));
     for address in call.masters().await? {
-        let request = about(RequestCode::AuthDeleteAcl, call.given.need("s"), call.given.value("r"));
-        call.session.ask(&address, request).await?;
+        let before = acl_at(&call, &address, subject).await.ok();
+        call.session.ask(&address, about(RequestCode::AuthDeleteAcl, subject, resource)).await?;
+        // Only the broker knows which spellings name the same resource.
+        match (before, resource) {
+            (Some(None), _) => warn(&format!("an ACL of {subject} does not exist on {address}")),
+            (before @ Some(_), Some(resource)) if before == acl_at(&call, &address, subject).await.ok() => {
+                warn(&format!("an entry for {resource} does not exist in the ACL of {subject} on {address}"));
+            }
+            _ => {}
+        }
         writeln!(call.out, "delete acl to {address} success.")?;
     }
     Ok(())
@@ -115,12 +125,15 @@ async fn delete(call: Call<'_>) -> anyhow::Result<()> {
 
 async fn get(call: Call<'_>) -> anyhow::Result<()> {
     for address in call.masters().await? {
-        let request = about(RequestCode::AuthGetAcl, call.given.need("s"), None);
-        let answer = call.session.ask(&address, request).await?;
-        let found = if answer.body.is_empty() { Vec::new() } else { vec![AclInfo::from_json(&answer.body)?] };
-        print(call.out, &found)?;
+        let found = acl_at(&call, &address, call.given.need("s")).await?;
+        print(call.out, found.as_slice())?;
     }
     Ok(())
+}
+
+async fn acl_at(call: &Call<'_>, address: &str, subject: &str) -> anyhow::Result<Option<AclInfo>> {
+    let answer = call.session.ask(address, about(RequestCode::AuthGetAcl, subject, None)).await?;
+    Ok(if answer.body.is_empty() { None } else { Some(AclInfo::from_json(&answer.body)?) })
 }
 
 async fn list(call: Call<'_>) -> anyhow::Result<()> {

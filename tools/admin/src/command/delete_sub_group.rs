@@ -1,11 +1,13 @@
 //! `deleteSubGroup`: deletes a consumer group, with `-c` its retry and dead letter topics too.
 
+use protocol::body::SubscriptionGroupWrapper;
 use protocol::header::DeleteSubscriptionGroupRequestHeader;
 use protocol::{RemotingCommand, RequestCode, topic};
 
 use super::delete_topic;
 use crate::call::{Call, Command};
 use crate::options::Opt;
+use crate::{suggestion, warn};
 
 pub(crate) const COMMAND: Command = Command {
     name: "deleteSubGroup",
@@ -25,7 +27,9 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         group_name: group.into(),
         clean_offset: call.given.truth("r").unwrap_or_default(),
     };
-    for address in call.masters().await? {
+    let masters = call.masters().await?;
+    warn_if_missing(&call, &masters, group).await;
+    for address in masters {
         let request = RemotingCommand::request_with(RequestCode::DeleteSubscriptionGroup, &header);
         call.session.ask(&address, request).await?;
         let of = match call.given.value("c").filter(|_| !call.given.has("b")) {
@@ -39,4 +43,20 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         delete_topic::delete(call.session, cluster, &topic::dlq_topic(group)).await?;
     }
     Ok(())
+}
+
+/// Warns unless one of the brokers has the group, or does not tell. A request for the one group would create it.
+async fn warn_if_missing(call: &Call<'_>, masters: &[String], group: &str) {
+    let mut names = Vec::new();
+    for address in masters {
+        let request = RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig);
+        match call.session.body_of::<SubscriptionGroupWrapper>(address, request).await {
+            Ok(all) if !all.subscription_group_table.contains_key(group) => {
+                names.extend(all.subscription_group_table.into_keys());
+            }
+            _ => return,
+        }
+    }
+    let hint = suggestion::hint(group, names.iter().map(String::as_str));
+    warn(&format!("consumer group {group} does not exist{hint}"));
 }

@@ -3,12 +3,13 @@
 use protocol::header::{
     DeleteKVConfigRequestHeader, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
 };
-use protocol::{RemotingCommand, RequestCode};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::session::Session;
-use crate::topics::ORDER_NAMESPACE;
+use crate::topics::{self, ORDER_NAMESPACE};
+use crate::warn;
 
 pub(crate) const COMMAND: Command = Command {
     name: "deleteTopic",
@@ -22,7 +23,15 @@ pub(crate) const COMMAND: Command = Command {
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let (topic, cluster) = (call.given.need("t"), call.given.need("c"));
+    let is_missing = match call.session.route(topic).await {
+        Ok(route) => route.broker_datas.iter().all(|broker| broker.cluster != cluster),
+        Err(error) => error.is(ResponseCode::TopicNotExist),
+    };
     delete(call.session, cluster, topic).await?;
+    if is_missing {
+        let hint = topics::hint(call.session, topic).await;
+        warn(&format!("topic {topic} does not exist in cluster {cluster}{hint}"));
+    }
     writeln!(call.out, "delete topic [{topic}] from cluster [{cluster}] success.")?;
     writeln!(call.out, "delete topic [{topic}] from NameServer success.")?;
     Ok(())

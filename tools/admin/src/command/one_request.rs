@@ -1,10 +1,11 @@
 //! Commands that send one request, to one server or to several, and print one line when every server has answered with success.
 
 use protocol::header::{
-    CloneGroupOffsetRequestHeader, DeleteKVConfigRequestHeader, PutKVConfigRequestHeader,
-    RaftAddReplicaRequestHeader, RaftRemoveReplicaRequestHeader, RaftTransferLeaderRequestHeader,
+    CloneGroupOffsetRequestHeader, DeleteKVConfigRequestHeader, GetKVConfigRequestHeader,
+    PutKVConfigRequestHeader, RaftAddReplicaRequestHeader, RaftRemoveReplicaRequestHeader,
+    RaftTransferLeaderRequestHeader,
 };
-use protocol::{RemotingCommand, RequestCode};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use crate::call::{Call, Command, Running};
 use crate::options::Opt;
@@ -206,10 +207,22 @@ pub(crate) const DELETE_KV_CONFIG: Command = Command {
         Opt::value("s", "namespace", "its namespace").required(),
         Opt::value("k", "key", "its key").required(),
     ],
-    run: |call| {
-        let [namespace, key] = ["s", "k"].map(|option| call.given.need(option).into());
-        let header = DeleteKVConfigRequestHeader { namespace, key };
-        let request = RemotingCommand::request_with(RequestCode::DeleteKvConfig, &header);
-        send(call, To::NameServers, request, "delete kv config from namespace success.")
-    },
+    run: |call| Box::pin(delete_kv_config(call)),
 };
+
+async fn delete_kv_config(call: Call<'_>) -> anyhow::Result<()> {
+    let [namespace, key] = ["s", "k"].map(|option| call.given.need(option));
+    let header = GetKVConfigRequestHeader { namespace: namespace.into(), key: key.into() };
+    let mut is_missing = true;
+    for address in call.session.name_servers()? {
+        let value =
+            call.session.ask(address, RemotingCommand::request_with(RequestCode::GetKvConfig, &header));
+        is_missing = is_missing && value.await.is_err_and(|error| error.is(ResponseCode::QueryNotFound));
+    }
+    if is_missing {
+        crate::warn(&format!("key {key} does not exist in namespace {namespace}"));
+    }
+    let header = DeleteKVConfigRequestHeader { namespace: namespace.into(), key: key.into() };
+    let request = RemotingCommand::request_with(RequestCode::DeleteKvConfig, &header);
+    send(call, To::NameServers, request, "delete kv config from namespace success.").await
+}

@@ -1,10 +1,14 @@
 //! `ready`: whether a server serves, for the probes of containers. Trireme's own.
 
-use anyhow::bail;
+use anyhow::{Context, bail};
+use net::ClientTls;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use remoting::RemotingError;
 
 use crate::call::{Call, Command};
+use crate::error::AdminError;
 use crate::options::Opt;
+use crate::session::Session;
 
 pub(crate) const COMMAND: Command = Command {
     name: "ready",
@@ -15,7 +19,17 @@ pub(crate) const COMMAND: Command = Command {
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let address = call.given.need("a");
-    let answer = call.session.exchange(address, RemotingCommand::request(RequestCode::Ready)).await?;
+    let request = || RemotingCommand::request(RequestCode::Ready);
+    let answer = match call.session.exchange(address, request()).await {
+        // A port that enforces TLS closes a plain connection. The request has no secret, so any certificate will do.
+        Err(closed @ AdminError::Remoting(RemotingError::Closed { .. })) => {
+            let session = Session::start(None, Some(ClientTls::trusting_everybody()), None);
+            let answer = session.exchange(address, request()).await;
+            session.stop().await;
+            answer.with_context(|| format!("{closed}; with TLS and no client certificate"))?
+        }
+        answer => answer?,
+    };
     if !is_ready(answer.code) {
         bail!("{address} is not ready: {}", answer.remark.as_deref().unwrap_or_default());
     }

@@ -4,6 +4,7 @@ use protocol::{RemotingCommand, RequestCode};
 
 use crate::call::{Call, Command};
 use crate::options::Opt;
+use crate::{suggestion, text, warn};
 
 pub(crate) const COMMAND: Command = Command {
     name: "updateNamesrvConfig",
@@ -22,6 +23,18 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         let request = RemotingCommand::request(RequestCode::UpdateNamesrvConfig);
         call.session.ask(address, request.with_body(format!("{key}={value}\n"))).await?;
     }
+    warn_if_unknown(&call, key).await;
     writeln!(call.out, "update name server config success![{}]\n{key} : {value}", name_servers.join(", "))?;
     Ok(())
+}
+
+/// Name servers accept a key that they do not know, as in RocketMQ.
+async fn warn_if_unknown(call: &Call<'_>, key: &str) {
+    let request = RemotingCommand::request(RequestCode::GetNamesrvConfig);
+    let Ok(response) = call.session.ask_name_server(request).await else { return };
+    let settings = String::from_utf8_lossy(&response.body);
+    let keys = || text::properties(&settings).map(|(key, _)| key.trim());
+    if keys().all(|known| known != key) {
+        warn(&format!("the name server has no setting {key}{}", suggestion::hint(key, keys())));
+    }
 }

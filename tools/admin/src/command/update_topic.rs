@@ -39,6 +39,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         topics::put(call.session, address, &config).await?;
         created += &format!("create topic to {address} success.\n");
     }
+    topics::warn_of_unread_queues(&config);
     let order = match config.order {
         true => Some(set_order(call.session, &config, &masters, is_single).await?),
         false => None,

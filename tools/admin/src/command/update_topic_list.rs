@@ -26,6 +26,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     if topic_config_list.is_empty() {
         bail!("{path} lists no topic");
     }
+    topic_config_list.iter().for_each(crate::topics::warn_of_unread_queues);
     let body = CreateTopicListRequestBody { topic_config_list }.encode();
     for address in call.masters().await? {
         let request = RemotingCommand::request(RequestCode::UpdateAndCreateTopicList).with_body(body.clone());

@@ -9,6 +9,7 @@ use protocol::{RemotingCommand, RequestCode, Secret};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::warn;
 
 const BROKER: Opt = Opt::value("b", "brokerAddr", "at this broker").one_of();
 const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
@@ -77,6 +78,11 @@ async fn change(call: Call<'_>, code: RequestCode, word: &str) -> anyhow::Result
         user_status: text("s"),
     };
     for address in call.masters().await? {
+        if code == RequestCode::AuthDeleteUser
+            && matches!(get(&call, &address, &user.username).await, Ok(None))
+        {
+            warn(&format!("user {} does not exist on {address}", user.username));
+        }
         call.session.ask(&address, request(code, &user)).await?;
         writeln!(call.out, "{word} user to {address} success.")?;
     }

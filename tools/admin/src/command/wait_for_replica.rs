@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use anyhow::bail;
 use protocol::body::RaftStatusBody;
-use protocol::{RemotingCommand, RequestCode};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use tokio::time::{Instant, sleep};
 
 use crate::call::{Call, Command};
+use crate::error::AdminError;
 use crate::options::Opt;
+use crate::topic_brokers::is_transient;
 
 /// Time between two requests to the replica and its leader.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Time between two reports of what the command waits for.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) const COMMAND: Command = Command {
     name: "waitForReplica",
@@ -26,22 +30,44 @@ pub(crate) const COMMAND: Command = Command {
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let address = call.given.need("b");
     let give_up = Instant::now() + Duration::from_secs(call.given.number("t")?.unwrap_or(600));
-    let mut wanted = None;
+    let (mut wanted, mut report_at) = (None, Instant::now() + SILENCE_MAX);
+    let mut was_refused = false;
     loop {
+        let may_lack_user = call.session.is_signed() && is_behind(&call, address).await;
         // A replica that starts does not answer yet, and one whose leader died has none for a moment.
-        let missing = match progress(&call, address).await {
-            Ok(Some(progress)) => *wanted.get_or_insert(progress.leader) - progress.replica,
-            Ok(None) | Err(_) => i64::MAX,
+        let reason = match progress(&call, address).await {
+            Ok(Some(progress)) => match *wanted.get_or_insert(progress.leader) - progress.replica {
+                ..=0 => break,
+                missing => format!("it lacks {missing} log entries"),
+            },
+            Ok(None) => "it has no vote or no leader".to_owned(),
+            Err(error) if is_transient(&error) && !error.is(ResponseCode::SystemError) => error.to_string(),
+            // A replica knows the users of its group only when it has caught up.
+            Err(error) if error.is(ResponseCode::NoPermission) && may_lack_user => {
+                if !std::mem::replace(&mut was_refused, true) {
+                    report_at = Instant::now();
+                }
+                error.to_string()
+            }
+            Err(error) => return Err(error.into()),
         };
-        if missing <= 0 {
-            writeln!(call.out, "{address} has caught up.")?;
-            return Ok(());
-        }
         if Instant::now() >= give_up {
-            bail!("timed out waiting for {address} to catch up: see mqadmin raftStatus");
+            bail!("timed out waiting for {address} to catch up: see mqadmin raftStatus ({reason})");
+        }
+        if Instant::now() >= report_at {
+            crate::complain(&format!("waiting for {address}: {reason}\n"));
+            report_at = Instant::now() + SILENCE_MAX;
         }
         sleep(INTERVAL).await;
     }
+    writeln!(call.out, "{address} has caught up.")?;
+    Ok(())
+}
+
+/// Whether the replica does not say that it is ready. The request needs no user.
+async fn is_behind(call: &Call<'_>, address: &str) -> bool {
+    let response = call.session.ask(address, RemotingCommand::request(RequestCode::Ready)).await;
+    response.is_err_and(|error| is_transient(&error))
 }
 
 /// The last log index of each.
@@ -52,7 +78,7 @@ struct Progress {
 }
 
 /// How far the replica is; `None` as long as it does not vote or has no leader.
-async fn progress(call: &Call<'_>, address: &str) -> anyhow::Result<Option<Progress>> {
+async fn progress(call: &Call<'_>, address: &str) -> Result<Option<Progress>, AdminError> {
     let replica = status(call, address).await?;
     if replica.leader == replica.node {
         return Ok(seen_by(&replica, &replica.node));
@@ -62,8 +88,8 @@ async fn progress(call: &Call<'_>, address: &str) -> anyhow::Result<Option<Progr
     Ok(seen_by(&status(call, &leader.broker_address).await?, &replica.node))
 }
 
-async fn status(call: &Call<'_>, address: &str) -> anyhow::Result<RaftStatusBody> {
-    Ok(call.session.body_of(address, RemotingCommand::request(RequestCode::RaftStatus)).await?)
+async fn status(call: &Call<'_>, address: &str) -> Result<RaftStatusBody, AdminError> {
+    call.session.body_of(address, RemotingCommand::request(RequestCode::RaftStatus)).await
 }
 
 /// The progress of one member, as its leader reports it.

@@ -1,5 +1,9 @@
 //! The commands of `mqadmin` against real brokers.
 
 mod accounts;
+mod backup;
 mod messages;
+mod pipes;
 mod story;
+mod terminal;
+mod warnings;

@@ -1,0 +1,138 @@
+//! `backup`: copies the stores of brokers that run on this machine (docs/adr/0045). Trireme's own.
+//!
+//! The command reads the files itself, and asks the broker only how far its log is final. No request names a path.
+//!
+//! Always true: a backup has its name only when it is complete and on the disk. It has every message that was acknowledged before the
+//! command began and has not expired since, and no file in it refers to a later position than the end of its log.
+
+mod copy;
+mod log_copy;
+mod small_files;
+mod source;
+
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use protocol::json::Json;
+
+use self::copy::FileCopy;
+use self::log_copy::LogCopy;
+use self::source::{Source, is_local};
+use crate::call::{Call, Command};
+use crate::options::Opt;
+use crate::output::Shown;
+use crate::session::MASTER_ID;
+
+pub(crate) const COMMAND: Command = Command {
+    name: "backup",
+    about: "Copy the stores of the replicas and masters that run on this machine.",
+    options: &[
+        Opt::value("b", "brokerAddr", "the store of this broker").one_of(),
+        Opt::value("c", "clusterName", "a store of every broker name of this cluster").one_of(),
+        Opt::value("d", "directory", "gets a new directory for each broker name").required(),
+        Opt::value("s", "store", "with -b: where this command sees the store [default: storePathRootDir]"),
+        Opt::value("", "timeout", "seconds to wait for a replica to catch up [default: 60]"),
+    ],
+    run: |call| Box::pin(run(call)),
+};
+
+/// How often the copy continues after retention has overtaken it, or after a leader change.
+const ROUNDS_MAX: u32 = 20;
+
+async fn run(call: Call<'_>) -> anyhow::Result<()> {
+    let given = call.given;
+    ensure!(given.has("b") || !given.has("s"), "-s needs -b");
+    let (directory, store) = (Path::new(given.need("d")), given.value("s").map(Path::new));
+    let timeout = Duration::from_secs(given.number::<u32>("timeout")?.unwrap_or(60).into());
+    let mut failures = Vec::new();
+    for (name, address) in brokers(&call).await? {
+        let one = async {
+            let address = address.context("it has no running replica or master on this machine")?;
+            back_up(&Source::of(call.session, address, store, timeout).await?, directory).await
+        };
+        // One failure keeps no other store from being copied.
+        match one.await {
+            Ok((text, shown)) => call.out.show(&text, shown).and_then(|()| call.out.flush())?,
+            Err(error) => failures.push(format!("no backup of {name}: {}", crate::sentence(&error))),
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
+}
+
+/// What the options name, each with its address on this machine.
+async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(String, Option<String>)>> {
+    if let Some(address) = call.given.value("b") {
+        return Ok(vec![(address.to_owned(), Some(address.to_owned()))]);
+    }
+    let brokers = call.session.cluster(call.given.need("c")).await?.into_iter().map(|broker| {
+        let local = broker.broker_addrs.into_iter().filter(|(_, address)| is_local(address));
+        (broker.broker_name, local.min_by_key(|(id, _)| *id != MASTER_ID).map(|(_, address)| address))
+    });
+    Ok(brokers.collect())
+}
+
+/// Makes the backup in a new directory, and returns what to show.
+async fn back_up(source: &Source<'_>, directory: &Path) -> anyhow::Result<(String, Shown)> {
+    let (target, partial) =
+        (directory.join(&source.name), directory.join(format!("{}.partial", source.name)));
+    ensure!(!target.exists(), "{} exists already: choose another directory", target.display());
+    // The tables hold passwords.
+    let created = fs::create_dir_all(directory).and_then(|()| DirBuilder::new().mode(0o700).create(&partial));
+    created.with_context(|| format!("cannot create {}", partial.display()))?;
+    let (bytes, description) =
+        fill(source, &partial).await.inspect_err(|_| drop(fs::remove_dir_all(&partial)))?;
+    fs::rename(&partial, &target)?;
+    File::open(directory)?.sync_all()?;
+    let kind =
+        source.node.as_ref().map_or_else(|| "classic master".to_owned(), |node| format!("replica {node}"));
+    let text = format!("Backed up {} ({kind}) to {}: {bytes} bytes of log.\n", source.name, target.display());
+    Ok((text, description.text("directory", &target.to_string_lossy())))
+}
+
+/// Fills an empty directory. Returns the bytes of the log, and the content of `backup.json`.
+async fn fill(source: &Source<'_>, target: &Path) -> anyhow::Result<(u64, Shown)> {
+    let began = jiff::Timestamp::now();
+    let mut log = LogCopy::new(&source.log_directory, target)?;
+    let mut files = copy_consistently(source, target, &mut log).await?;
+    let (start, end) = log.range();
+    let description = Shown::default()
+        .text("brokerName", &source.name)
+        .text("kind", if source.node.is_some() { "replica" } else { "classic master" })
+        .value("dLegerSelfId", &source.node.clone().unwrap_or_default())
+        .text("began", &format!("{began:.3}"))
+        .value("commitLogMinOffset", &i64::try_from(start)?)
+        .value("commitLogMaxOffset", &i64::try_from(end)?);
+    let json = [&description.clone().into_value().to_json()[..], b"\n"].concat();
+    files.push(FileCopy::write(target, "backup.json", json.as_slice())?);
+    // By these files a broker knows that running consumers may have read more than this store has.
+    let marker = if source.node.is_some() { "raft/backup" } else { "origin" };
+    files.push(FileCopy::write(target, marker, "restored\n".as_bytes())?);
+    files.extend(log.finish()?);
+    FileCopy::write(target, "SHA256SUMS", files.concat().as_bytes())?;
+    copy::sync_directories(target)?;
+    Ok((end - start, description))
+}
+
+/// Copies the small files of one moment, and then the log from that moment's start to a later end. Returns the checksum lines of the
+/// small files.
+async fn copy_consistently(
+    source: &Source<'_>,
+    target: &Path,
+    log: &mut LogCopy,
+) -> anyhow::Result<Vec<String>> {
+    for _ in 0..ROUNDS_MAX {
+        let term = source.catch_up().await?;
+        let (files, start) = small_files::copy(&source.root, &source.log_directory, target)?;
+        let Some(end) = source.final_end(term).await? else { continue };
+        if log.extend(start, end)? {
+            return Ok(files);
+        }
+    }
+    bail!(
+        "retention or leader changes interrupted the copy {ROUNDS_MAX} times: use a faster disk, or try again later"
+    )
+}

@@ -1,0 +1,159 @@
+//! The running broker whose store is copied: where its files are, and how far its log is final.
+
+use std::fs::{File, TryLockError};
+use std::net::{ToSocketAddrs, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use daemon::Properties;
+use protocol::body::{KVTable, RaftStatusBody};
+use protocol::{RemotingCommand, RequestCode};
+use tokio::time::{Instant, sleep};
+
+use crate::session::Session;
+
+/// Time between two requests for a replica's status.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) struct Source<'a> {
+    session: &'a Session,
+    address: String,
+    timeout: Duration,
+    /// The broker name.
+    pub name: String,
+    /// The replica's id; `None` for a classic master.
+    pub node: Option<String>,
+    pub root: PathBuf,
+    pub log_directory: PathBuf,
+}
+
+/// Whether the host of an address is this machine: only then can a socket be bound to it.
+pub(super) fn is_local(address: &str) -> bool {
+    address.to_socket_addrs().into_iter().flatten().any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+}
+
+impl<'a> Source<'a> {
+    /// Reads the broker's configuration. `store` replaces its root directory.
+    pub async fn of(
+        session: &'a Session,
+        address: String,
+        store: Option<&Path>,
+        timeout: Duration,
+    ) -> anyhow::Result<Self> {
+        // The same path on this machine may be the store of another replica.
+        ensure!(store.is_some() || is_local(&address), "it runs on another machine: run the command there");
+        let response = session.ask(&address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
+        let settings = Properties::parse_bytes(&response.body)?;
+        let setting =
+            |key: &str| settings.get(key).map(str::trim).with_context(|| format!("it has no setting {key}"));
+        ensure!(settings.get("raftElectionTimeoutMax").is_some(), "it is not a Trireme broker");
+        let is_replica = setting("enableDLegerCommitLog")? == "true";
+        ensure!(
+            is_replica || setting("brokerRole")? != "SLAVE",
+            "a slave may lack acknowledged messages: back up its master"
+        );
+        let name = setting("brokerName")?.to_owned();
+        ensure!(
+            Path::new(&name).file_name() == Some(name.as_ref()),
+            "the broker name {name:?} cannot name a directory"
+        );
+        let (configured, log) =
+            (Path::new(setting("storePathRootDir")?), Path::new(setting("storePathCommitLog")?));
+        ensure!(
+            store.is_some() || configured.is_absolute(),
+            "its storePathRootDir is relative: name the store with -b and -s"
+        );
+        let root = store.unwrap_or(configured).to_owned();
+        let log_directory =
+            log.strip_prefix(configured).map_or_else(|_| log.to_owned(), |inside| root.join(inside));
+        check_in_use(&root)?;
+        let node = is_replica.then(|| setting("dLegerSelfId")).transpose()?.map(str::to_owned);
+        Ok(Self { session, address, timeout, name, node, root, log_directory })
+    }
+
+    /// Waits until a replica has applied everything that its group has acknowledged, and returns the term. Until the term ends, the
+    /// replica's log is a part of its leader's and is not truncated.
+    pub async fn catch_up(&self) -> anyhow::Result<Option<i64>> {
+        if self.node.is_none() {
+            return Ok(None);
+        }
+        let give_up = Instant::now() + self.timeout;
+        loop {
+            match self.catch_up_once(give_up).await {
+                Ok(term) => return Ok(Some(term)),
+                Err(error) if Instant::now() >= give_up => {
+                    return Err(
+                        error.context("cannot confirm that the replica has all acknowledged messages")
+                    );
+                }
+                Err(_) => sleep(4 * INTERVAL).await,
+            }
+        }
+    }
+
+    async fn catch_up_once(&self, give_up: Instant) -> anyhow::Result<i64> {
+        let ready = || RemotingCommand::request(RequestCode::Ready);
+        self.session.ask(&self.address, ready()).await?;
+        let replica = self.status(&self.address).await?;
+        let peer =
+            replica.peers.iter().find(|peer| peer.node == replica.leader).context("it has no leader")?;
+        let address = if replica.leader == replica.node { &self.address } else { &peer.broker_address };
+        // A leader is ready only under its lease, so no other one has acknowledged anything.
+        self.session.ask(address, ready()).await?;
+        let leader = self.status(address).await?;
+        ensure!(leader.ready, "its leader has changed");
+        let applied = self.applied(leader.last, leader.term, give_up).await?;
+        applied.map(|_| leader.term).context("its leader has changed")
+    }
+
+    /// A position that the log had not passed when this was called, and before which it never changes; `None` if the term has ended.
+    pub async fn final_end(&self, term: Option<i64>) -> anyhow::Result<Option<u64>> {
+        let Some(term) = term else {
+            let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
+            let info: KVTable = self.session.body_of(&self.address, request).await?;
+            let end = info.table.get("commitLogMaxOffset").and_then(|end| end.parse().ok());
+            return end.map(Some).context("it reports no commitLogMaxOffset");
+        };
+        // The status is published after the files are written, and may be a moment old. The leader has every entry of the term.
+        if self.catch_up().await? != Some(term) {
+            return Ok(None);
+        }
+        let last = self.status(&self.address).await?.last;
+        self.applied(last, term, Instant::now() + self.timeout).await
+    }
+
+    /// Waits until the replica has applied an entry of this term, and returns the applied position; `None` in a later term.
+    async fn applied(&self, index: i64, term: i64, give_up: Instant) -> anyhow::Result<Option<u64>> {
+        loop {
+            let status = self.status(&self.address).await?;
+            if status.term > term {
+                return Ok(None);
+            }
+            if status.term == term && status.applied >= index {
+                return Ok(Some(u64::try_from(status.applied_position)?));
+            }
+            ensure!(
+                Instant::now() < give_up,
+                "it has applied entry {} of {index}: see mqadmin raftStatus",
+                status.applied
+            );
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn status(&self, address: &str) -> anyhow::Result<RaftStatusBody> {
+        Ok(self.session.body_of(address, RemotingCommand::request(RequestCode::RaftStatus)).await?)
+    }
+}
+
+/// Refuses a directory that no running broker has locked.
+fn check_in_use(root: &Path) -> anyhow::Result<()> {
+    let lock = File::open(root.join("lock"));
+    let lock = lock.with_context(|| format!("cannot read the store {} as this user", root.display()))?;
+    match lock.try_lock_shared() {
+        Err(TryLockError::WouldBlock) => Ok(()),
+        Err(TryLockError::Error(error)) => Err(error.into()),
+        Ok(()) => bail!("no running broker uses {}: name the store with -b and -s", root.display()),
+    }
+}

@@ -1,0 +1,245 @@
+//! Reads the lines of `produce`, and makes messages of them.
+//!
+//! Always true: a line is refused as soon as it passes its limit, and a complete line never waits for more input.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufRead, BufReader, Read};
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, ensure};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use protocol::frame::FRAME_BYTES_MAX;
+use protocol::message::{BODY_BYTES_MAX, compress};
+use protocol::message_id::UniqueKey;
+use protocol::properties::{self as names, PROPERTIES_BYTES_MAX};
+use protocol::{Bytes, sys_flag};
+use tokio::sync::mpsc;
+
+use crate::message_json::{Keys, MessageJson, check_property};
+use crate::options::{Given, JSON};
+use crate::warn;
+
+/// Source: RocketMQ 5.3.3 `DefaultMQProducer.maxMessageSize`.
+const BODY_BYTES_DEFAULT: usize = 4 << 20;
+/// The longest body that fits into a frame beside its header.
+const STORED_BYTES_MAX: usize = FRAME_BYTES_MAX - (256 << 10);
+/// JSON writes a byte as at most six.
+const ESCAPED_BYTES: usize = 6;
+/// The most input that is read ahead, and so the most that is in flight beside one long line.
+const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_LINES_MAX: usize = 4_096;
+/// Source: RocketMQ 5.3.3 `CompressionType.ZLIB`.
+const ZLIB: u8 = 3;
+
+/// A message that is ready to be sent.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    /// The number of its line, from 1.
+    pub line: u64,
+    /// As it will be stored.
+    pub body: Bytes,
+    pub properties: String,
+    pub flag: i32,
+    pub sys_flag: i32,
+    /// The broker name and queue id that it was exported from.
+    pub origin: Option<(String, i32)>,
+}
+
+/// What the options say about the lines.
+pub(super) struct Input {
+    is_json: bool,
+    keeps_ids: bool,
+    body_bytes_max: usize,
+    tags: Option<String>,
+    keys: Option<String>,
+    message_group: Option<String>,
+    properties: BTreeMap<String, String>,
+    /// The last id that was made.
+    id: UniqueKey,
+    /// The lines read so far, and the empty ones among them.
+    lines: u64,
+    empty_lines: u64,
+}
+
+impl Input {
+    pub fn new(given: &Given) -> anyhow::Result<Self> {
+        let text = |key| given.value(key).map(str::to_owned);
+        let property = |pair: &str| {
+            let (name, value) =
+                pair.split_once('=').with_context(|| format!("-p takes a=b,c=d, got {pair:?}"))?;
+            anyhow::Ok((name.trim().to_owned(), value.to_owned()))
+        };
+        let pairs = given.value("p").into_iter().flat_map(|pairs| pairs.split(','));
+        let body_bytes_max = given.number("maxMessageSize")?.unwrap_or(BODY_BYTES_DEFAULT);
+        ensure!(body_bytes_max <= BODY_BYTES_MAX, "--maxMessageSize must be at most {BODY_BYTES_MAX}");
+        let random = RandomState::new().hash_one(0_u8);
+        Ok(Self {
+            is_json: given.has(JSON.key()),
+            keeps_ids: !given.has("newIds"),
+            body_bytes_max,
+            tags: text("c"),
+            keys: text("k"),
+            message_group: text("g"),
+            properties: pairs.map(property).collect::<anyhow::Result<_>>()?,
+            id: UniqueKey {
+                ip: Ipv4Addr::LOCALHOST.into(),
+                pid: std::process::id() as u16,
+                loader_hash: random as u32,
+                month_millis: 0,
+                counter: 0,
+            },
+            lines: 0,
+            empty_lines: 0,
+        })
+    }
+
+    /// Reads standard input on a thread that ends with the process, because a read cannot be cancelled. An error is the last item.
+    pub fn read_in_background(self) -> io::Result<mpsc::Receiver<anyhow::Result<Vec<Outgoing>>>> {
+        let (chunks, receiver) = mpsc::channel(1);
+        let read = move || self.read(io::stdin(), |chunk| chunks.blocking_send(chunk).is_ok());
+        std::thread::Builder::new().name("stdin".to_owned()).spawn(read)?;
+        Ok(receiver)
+    }
+
+    /// Passes on the messages whenever the next line would have to be waited for, until `pass` returns false.
+    fn read(mut self, from: impl Read, mut pass: impl FnMut(anyhow::Result<Vec<Outgoing>>) -> bool) {
+        let mut reader = BufReader::with_capacity(CHUNK_BYTES, from);
+        let mut chunk = Vec::new();
+        let error = loop {
+            self.lines += 1;
+            match self.read_line(&mut reader).and_then(|line| line.map(|line| self.message(line)).transpose())
+            {
+                Ok(Some(message)) => chunk.extend(message),
+                Ok(None) => break None,
+                Err(error) => break Some(error.context(format!("line {}", self.lines))),
+            }
+            let is_due = chunk.len() >= CHUNK_LINES_MAX || !reader.buffer().contains(&b'\n');
+            if is_due && !pass(Ok(std::mem::take(&mut chunk))) {
+                return;
+            }
+        };
+        if self.empty_lines > 0 && !self.is_json {
+            warn(&format!("skipped empty lines: {}", self.empty_lines));
+        }
+        pass(Ok(chunk));
+        if let Some(error) = error {
+            pass(Err(error));
+        }
+    }
+
+    /// The next line without its LF or CRLF; `None` at the end of the input.
+    fn read_line(&self, reader: &mut impl BufRead) -> anyhow::Result<Option<Vec<u8>>> {
+        let max = self.body_bytes_max;
+        let line_max = if self.is_json { ESCAPED_BYTES * (max + 2 * PROPERTIES_BYTES_MAX) } else { max };
+        let mut line = Vec::new();
+        if reader.take(line_max as u64 + 2).read_until(b'\n', &mut line)? == 0 {
+            return Ok(None);
+        }
+        if line.pop_if(|last| *last == b'\n').is_some() {
+            line.pop_if(|last| *last == b'\r');
+        }
+        ensure!(line.len() <= line_max, "the body is longer than {max} bytes (--maxMessageSize)");
+        Ok(Some(line))
+    }
+
+    /// The message of a line; `None` for an empty one.
+    fn message(&mut self, line: Vec<u8>) -> anyhow::Result<Option<Outgoing>> {
+        let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
+        if line.is_empty() || (self.is_json && text.trim_ascii().is_empty()) {
+            self.empty_lines += 1;
+            return Ok(None);
+        }
+        if self.is_json {
+            let mut json = MessageJson::parse(text)?;
+            let body = json.take_body()?;
+            return self.outgoing(json, body).map(Some);
+        }
+        if self.lines == 1 && MessageJson::parse(text).is_ok_and(|json| json.queue_offset.is_some()) {
+            warn(
+                "the input looks like an export, and each whole line becomes a body: use --json to import it",
+            );
+        }
+        self.outgoing(MessageJson::default(), line).map(Some)
+    }
+
+    fn outgoing(&mut self, mut json: MessageJson, body: Vec<u8>) -> anyhow::Result<Outgoing> {
+        let (bytes, max) = (body.len(), self.body_bytes_max);
+        ensure!(bytes <= max, "the body has {bytes} bytes, the limit is {max} (--maxMessageSize)");
+        json.tags = json.tags.or_else(|| self.tags.clone());
+        json.keys = json.keys.or_else(|| self.keys.clone().map(Keys::Text));
+        json.message_group = json.message_group.or_else(|| self.message_group.clone());
+        json.properties.get_or_insert_default().extend(self.properties.clone());
+        let mut properties = json.to_properties()?.to_text();
+        let id = json.msg_id.filter(|_| self.keeps_ids).unwrap_or_else(|| self.new_id());
+        check_property("msgId", &id)?;
+        names::append(&mut properties, names::UNIQ_KEY, &id);
+        let bytes = properties.len();
+        ensure!(
+            bytes <= PROPERTIES_BYTES_MAX,
+            "the properties have {bytes} bytes, the limit is {PROPERTIES_BYTES_MAX}"
+        );
+        let (body, compression) = match (json.raw_compression, json.compressed) {
+            (None, Some(true)) => (compress(&body), Some(ZLIB)),
+            (raw, _) => (body, raw),
+        };
+        ensure!(
+            body.len() <= STORED_BYTES_MAX,
+            "the body does not fit into a request of {FRAME_BYTES_MAX} bytes"
+        );
+        let sys_flag = |kind| sys_flag::COMPRESSED | (i32::from(kind) << 8 & sys_flag::COMPRESSION_MASK);
+        Ok(Outgoing {
+            line: self.lines,
+            body: body.into(),
+            properties,
+            flag: json.flag.unwrap_or_default(),
+            sys_flag: compression.map_or(0, sys_flag),
+            origin: json.queue_id.map(|id| (json.broker_name.unwrap_or_default(), id)),
+        })
+    }
+
+    fn new_id(&mut self) -> String {
+        let now = TimeZone::UTC.to_datetime(Timestamp::now());
+        self.id.month_millis = now.duration_since(now.first_of_month().start_of_day()).as_millis() as u32;
+        self.id.counter = self.id.counter.wrapping_add(1);
+        self.id.text()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bodies with the numbers of their lines, and the error.
+    fn read(options: &str, input: impl Read) -> (Vec<(u64, Bytes)>, Option<String>) {
+        let words: Vec<String> = format!("-t T {options}").split_whitespace().map(str::to_owned).collect();
+        let given = Given::parse(super::super::COMMAND.options, &words).unwrap();
+        let (mut bodies, mut error) = (Vec::new(), None);
+        Input::new(&given).unwrap().read(input, |chunk| {
+            match chunk {
+                Ok(chunk) => bodies.extend(chunk.into_iter().map(|message| (message.line, message.body))),
+                Err(reason) => error = Some(format!("{reason:#}")),
+            }
+            true
+        });
+        (bodies, error)
+    }
+
+    #[test]
+    fn lines_end_with_lf_with_crlf_or_with_the_input() {
+        let expected =
+            [(1, &b"a "[..]), (3, b"\xff\rb"), (4, b"last")].map(|(line, body)| (line, body.into()));
+        assert_eq!(read("", &b"a \r\n\n\xff\rb\nlast"[..]), (expected.to_vec(), None));
+        let json = "\u{feff}{\"body\":\"a\"}\r\n \r\n{\"bodyBase64\":\"Yg==\"}";
+        assert_eq!(read("--json", json.as_bytes()), (vec![(1, "a".into()), (3, "b".into())], None));
+    }
+
+    #[test]
+    fn an_endless_line_is_refused_at_its_limit() {
+        let (bodies, error) = read("--maxMessageSize 3", b"abc\r\n".chain(io::repeat(b'x')));
+        assert_eq!(bodies, [(1, "abc".into())]);
+        assert_eq!(error.unwrap(), "line 2: the body is longer than 3 bytes (--maxMessageSize)");
+        assert!(read("--json --maxMessageSize 3", io::repeat(b'x')).1.unwrap().starts_with("line 1: "));
+    }
+}

@@ -1,0 +1,124 @@
+//! The queue of each message of `produce`. Pure.
+//!
+//! Always true: the queues are those of the route at the start, so a message group keeps its queue while brokers come and go.
+
+use anyhow::ensure;
+use protocol::body::{MessageQueue, TopicRouteData};
+use protocol::tags::java_hash;
+use protocol::{perm, properties, topic};
+
+use super::input::Outgoing;
+
+/// So many lines in a row go to one queue where nothing else decides: they make a batch, and a short input keeps its order.
+const RUN: usize = 32;
+
+pub(super) struct Placement {
+    /// Sorted by broker name and id.
+    queues: Vec<MessageQueue>,
+    /// Their indexes in the order of their turns, which alternates between broker names.
+    turns: Vec<usize>,
+    /// Counts the messages that may go to any queue.
+    free: usize,
+}
+
+/// Where a message goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Target {
+    /// The index of the queue.
+    pub queue: usize,
+    /// Whether another broker name may take the message during an outage.
+    pub is_movable: bool,
+}
+
+impl Placement {
+    /// The writable queues of a route, or those of them with this broker name and id.
+    pub fn new(
+        name: &str,
+        route: &TopicRouteData,
+        broker: Option<&str>,
+        id: Option<i32>,
+    ) -> anyhow::Result<Self> {
+        let mut queues = Vec::new();
+        for data in route.queue_datas.iter().filter(|data| perm::is_writable(data.perm)) {
+            let ids = 0..data.write_queue_nums.min(topic::QUEUES_MAX);
+            queues.extend(ids.map(|id| MessageQueue::new(name, &data.broker_name, id)));
+        }
+        ensure!(!queues.is_empty(), "topic {name} has no writable queue: see mqadmin topicRoute");
+        queues.retain(|queue| {
+            broker.is_none_or(|name| name == queue.broker_name) && id.is_none_or(|id| id == queue.queue_id)
+        });
+        ensure!(!queues.is_empty(), "-b and -i select no writable queue of {name}: see mqadmin topicStatus");
+        queues.sort_by(|one, other| order(one).cmp(&order(other)));
+        let mut turns: Vec<usize> = (0..queues.len()).collect();
+        turns.sort_by_key(|at| queues[*at].queue_id);
+        // Short runs of the command must not all fill the first queue.
+        let free = std::process::id() as usize % queues.len() * RUN;
+        Ok(Self { queues, turns, free })
+    }
+
+    pub fn queue(&self, index: usize) -> &MessageQueue {
+        &self.queues[index]
+    }
+
+    /// A message group has the queue that the gRPC endpoint gives it. An exported queue stays together, because ordered producers of
+    /// the remoting protocol name no group.
+    pub fn target(&mut self, message: &Outgoing) -> Target {
+        let group = properties::get(&message.properties, properties::SHARDING_KEY);
+        let queue = match (group, &message.origin) {
+            (Some(group), _) => queue_of_group(group, self.queues.len()),
+            (None, Some((broker, id))) => {
+                let same = self.queues.binary_search_by(|queue| order(queue).cmp(&(broker, *id)));
+                let other = (java_hash(broker) as u32).wrapping_add(*id as u32) as usize;
+                same.unwrap_or(other % self.queues.len())
+            }
+            (None, None) => {
+                let queue = self.turns[self.free / RUN % self.turns.len()];
+                self.free += 1;
+                return Target { queue, is_movable: true };
+            }
+        };
+        Target { queue, is_movable: false }
+    }
+
+    /// A queue of the next broker name, or this queue if there is only one name.
+    pub fn alternative(&self, index: usize) -> usize {
+        let others = (index..self.queues.len()).chain(0..index);
+        let mut others =
+            others.filter(|at| self.queues[*at].broker_name != self.queues[index].broker_name).peekable();
+        let first = others.peek().copied().unwrap_or(index);
+        others.find(|at| self.queues[*at].queue_id == self.queues[index].queue_id).unwrap_or(first)
+    }
+}
+
+fn order(queue: &MessageQueue) -> (&String, i32) {
+    (&queue.broker_name, queue.queue_id)
+}
+
+/// The index of a message group's queue. Source: RocketMQ 5.5.0 `SendMessageQueueSelector`, with Guava's jump consistent hash.
+fn queue_of_group(group: &str, queues: usize) -> usize {
+    let (mut state, mut candidate, mut next) = (i64::from(java_hash(group)) as u64, 0, 0);
+    while (0..queues as i64).contains(&next) {
+        candidate = next;
+        state = state.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
+        let draw = ((state >> 33) as i32).wrapping_add(1);
+        next = ((candidate + 1) as f64 / (f64::from(draw) / f64::from(1_u32 << 31))) as i64;
+    }
+    candidate as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Computed by Guava 32.0.1, as in the test of the gRPC endpoint.
+    #[test]
+    fn a_group_has_the_queue_that_the_grpc_endpoint_gives_it() {
+        for (group, expected) in [("order-2", [0, 2, 11, 22, 184]), ("订单", [0, 7, 7, 7, 50])] {
+            assert_eq!(
+                [1, 8, 16, 24, 1_024].map(|queues| queue_of_group(group, queues)),
+                expected,
+                "{group}"
+            );
+        }
+    }
+}

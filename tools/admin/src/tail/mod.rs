@@ -1,0 +1,162 @@
+//! `tail`: prints the messages of a topic, and follows it. Trireme's own.
+//!
+//! Always true: the messages of a queue come in their order, each once, and no group's offset is committed. Those that are stored when
+//! the command begins are merged by store time. The command fails or warns before it leaves a message out.
+
+mod cursor;
+mod printer;
+mod start;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
+use protocol::body::MessageQueue;
+use protocol::perm;
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
+
+use self::cursor::Cursor;
+use self::printer::Printer;
+use self::start::Start;
+use crate::call::{Call, Command};
+use crate::options::{Given, Opt};
+use crate::text::now_millis;
+use crate::topic_brokers::{TIMEOUT, TopicBrokers};
+use crate::{offsets, warn};
+
+pub(crate) const COMMAND: Command = Command {
+    name: "tail",
+    about: "Print a topic's messages as they arrive, or export them with --json. Commits no offset.",
+    options: &[
+        Opt::value("t", "topic", "name of the topic").required(),
+        Opt::value(
+            "",
+            "from",
+            "start, end, an age (15m) or a time (2026-11-22T19:38) [default: end; start with -e]",
+        ),
+        Opt::value("l", "last", "begin with the last N messages of the topic"),
+        Opt::flag("e", "exit", "stop at the current end instead of waiting for new messages"),
+        Opt::value("c", "count", "stop after N messages"),
+        Opt::value("s", "subExpression", "only these tags: TagA || TagB"),
+        Opt::value("b", "broker", "only the queues of this broker name"),
+        Opt::value("i", "qid", "only the queues with this id"),
+        Opt::flag("v", "verbose", "print time, queue, offset, id and properties above each body"),
+        TIMEOUT,
+    ],
+    run: |call| Box::pin(run(call)),
+};
+
+/// How many queues are asked at once.
+const REQUESTS_MAX: usize = 32;
+/// How often a running `tail` looks for new queues.
+const ROUTE_INTERVAL: Duration = Duration::from_secs(3);
+
+async fn run(call: Call<'_>) -> anyhow::Result<()> {
+    let given = call.given;
+    if given.value("n").is_some_and(|value| value.parse::<u64>().is_ok()) {
+        bail!("-n takes the addresses of name servers: use --last for a number of messages");
+    }
+    let began = now_millis();
+    let start = Start::parse(given, began, &call.session.zone)?;
+    let mut printer = Printer::new(call.out, given, &call.session.zone)?;
+    let brokers = TopicBrokers::of(call.session, given.need("t"), given).await?;
+    let work = async {
+        let mut cursors = start.cursors(&brokers, queues(&brokers, given)?, given.value("s")).await?;
+        warn_of_unreadable_queues(&brokers);
+        print_stored(&mut cursors, &mut printer).await?;
+        printer.flush()?;
+        if given.has("e") {
+            Ok(())
+        } else {
+            follow(&brokers, given, start.or_since(began), cursors, &mut printer).await
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = work => outcome,
+        () = reader_gone() => Ok(()),
+    }
+}
+
+/// The readable queues that the options select.
+fn queues(brokers: &TopicBrokers<'_>, given: &Given) -> anyhow::Result<Vec<MessageQueue>> {
+    let (topic, broker, id) = (brokers.topic, given.value("b"), given.number::<i32>("i")?);
+    let mut queues = offsets::readable_queues(topic, &brokers.route());
+    ensure!(!queues.is_empty(), "topic {topic} has no readable queue: see mqadmin topicRoute");
+    queues.retain(|queue| {
+        broker.is_none_or(|name| name == queue.broker_name) && id.is_none_or(|id| id == queue.queue_id)
+    });
+    ensure!(!queues.is_empty(), "-b and -i select no readable queue of {topic}: see mqadmin topicStatus");
+    Ok(queues)
+}
+
+fn warn_of_unreadable_queues(brokers: &TopicBrokers<'_>) {
+    for data in &brokers.route().queue_datas {
+        if !perm::is_readable(data.perm) || data.write_queue_nums > data.read_queue_nums {
+            let (topic, broker) = (brokers.topic, &data.broker_name);
+            warn(&format!(
+                "{topic} has queues on {broker} that are not readable; their messages are left out"
+            ));
+        }
+    }
+}
+
+/// Prints the messages up to each queue's end at the start, oldest first.
+async fn print_stored(cursors: &mut [Cursor<'_>], printer: &mut Printer<'_>) -> anyhow::Result<()> {
+    let first = stream::iter(cursors.iter_mut()).map(Cursor::next_store_time).buffered(REQUESTS_MAX);
+    let first: Vec<Option<i64>> = first.try_collect().await?;
+    let mut heads: BinaryHeap<_> =
+        first.into_iter().zip(0..).filter_map(|(time, at)| Some(Reverse((time?, at)))).collect();
+    while let Some(Reverse((_, at))) = heads.pop() {
+        let cursor: &mut Cursor<'_> = &mut cursors[at];
+        printer.print_next(cursor)?;
+        if printer.is_done() {
+            break;
+        }
+        heads.extend(cursor.next_store_time().await?.map(|time| Reverse((time, at))));
+    }
+    Ok(())
+}
+
+/// Prints messages as they arrive. A queue that joins the route later is read from `start`.
+async fn follow<'a>(
+    brokers: &'a TopicBrokers<'a>,
+    given: &'a Given,
+    start: Start,
+    cursors: Vec<Cursor<'a>>,
+    printer: &mut Printer<'_>,
+) -> anyhow::Result<()> {
+    let mut known: BTreeSet<MessageQueue> = cursors.iter().map(|cursor| cursor.queue.clone()).collect();
+    let mut polls: FuturesUnordered<_> = cursors.into_iter().map(|cursor| cursor.poll(None)).collect();
+    let mut refresh = tokio::time::interval(ROUTE_INTERVAL);
+    while !printer.is_done() {
+        tokio::select! {
+            biased;
+            _ = refresh.tick() => {
+                brokers.refresh().await;
+                let new = queues(brokers, given).unwrap_or_default().into_iter().filter(|queue| known.insert(queue.clone()));
+                polls.extend(new.map(|queue| Cursor::new(brokers, queue, given.value("s")).poll(Some(start))));
+            }
+            Some(polled) = polls.next() => {
+                let mut cursor = polled?;
+                while !printer.is_done() && printer.print_next(&mut cursor)? {}
+                printer.flush()?;
+                polls.push(cursor.poll(None));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Ends when the reader of a pipe has closed it, so that `tail | head` also ends on a quiet topic.
+async fn reader_gone() {
+    // A file cannot be watched, and has no reader.
+    match std::io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked) {
+        Ok(stdout) if stdout.ready(Interest::ERROR).await.is_ok() => {}
+        _ => std::future::pending().await,
+    }
+}

@@ -1,0 +1,76 @@
+//! Prints the messages of `tail`: bodies, bodies with their headers, or JSON lines.
+
+use std::io;
+
+use jiff::tz::TimeZone;
+use protocol::message::MessageExt;
+
+use super::cursor::Cursor;
+use crate::message_json::{self, Keys, MessageJson};
+use crate::options::{Given, JSON};
+use crate::output::Output;
+use crate::text::time_millis;
+use crate::warn;
+
+pub(super) struct Printer<'a> {
+    out: &'a mut dyn Output,
+    zone: &'a TimeZone,
+    is_json: bool,
+    is_verbose: bool,
+    /// How many more messages to print; `None` without a limit.
+    left: Option<u64>,
+    /// Whether the warning about bodies that are not one line of text is still to be given.
+    warns: bool,
+}
+
+impl<'a> Printer<'a> {
+    pub fn new(out: &'a mut dyn Output, given: &Given, zone: &'a TimeZone) -> anyhow::Result<Self> {
+        let (is_json, is_verbose) = (given.has(JSON.key()), given.has("v"));
+        Ok(Self { out, zone, is_json, is_verbose, left: given.number("c")?, warns: !is_verbose })
+    }
+
+    /// Whether `--count` is reached.
+    pub fn is_done(&self) -> bool {
+        self.left == Some(0)
+    }
+
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+
+    /// Prints the cursor's next record; false if there is none, or if the count is reached.
+    pub fn print_next(&mut self, cursor: &mut Cursor<'_>) -> anyhow::Result<bool> {
+        let Some(record) = cursor.records.pop_front().filter(|_| !self.is_done()) else { return Ok(false) };
+        self.left = self.left.map(|left| left - 1);
+        let (message, raw_compression) = message_json::decode(&record.bytes)?;
+        if self.is_json {
+            let json =
+                MessageJson { raw_compression, ..MessageJson::of(&cursor.queue.broker_name, &message) };
+            self.out.json_line(&json.to_line())?;
+            return Ok(true);
+        }
+        if self.is_verbose {
+            writeln!(self.out, "{}", header(cursor, &message, self.zone))?;
+        }
+        let is_line =
+            |text: &str| !text.is_empty() && !text.contains(|one: char| one.is_control() && one != '\t');
+        if self.warns && !std::str::from_utf8(&message.body).is_ok_and(is_line) {
+            self.warns = false;
+            warn("a body is not one line of text: use --json to keep it unchanged");
+        }
+        writeln!(self.out, "{}", String::from_utf8_lossy(&message.body))?;
+        Ok(true)
+    }
+}
+
+fn header(cursor: &Cursor<'_>, message: &MessageExt, zone: &TimeZone) -> String {
+    let json = MessageJson::of(&cursor.queue.broker_name, message);
+    let keys = json.keys.as_ref().map(Keys::to_text);
+    let members =
+        [("id", json.msg_id), ("tags", json.tags), ("keys", keys), ("messageGroup", json.message_group)];
+    let members = members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    let pairs = members.chain(json.properties.into_iter().flatten());
+    let pairs: String = pairs.map(|(name, value)| format!(" {}={value:?}", name.escape_debug())).collect();
+    let time = time_millis(message.store_timestamp, zone);
+    format!("# {time} {} offset {}{pairs}", cursor.name(), message.queue_offset)
+}

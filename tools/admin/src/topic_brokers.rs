@@ -1,0 +1,167 @@
+//! The brokers of one topic, for commands that run long enough to see a leader change.
+//!
+//! Always true: a request that may succeed later is repeated at the address that the name servers list then, until the timeout.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::bail;
+use protocol::body::TopicRouteData;
+use protocol::{ResponseCode, topic};
+use tokio::time::{Instant, sleep};
+
+use crate::error::AdminError;
+use crate::options::{Given, Opt};
+use crate::session::{Session, address_in};
+use crate::{topics, warn};
+
+/// The option that limits the retries.
+pub(crate) const TIMEOUT: Opt =
+    Opt::value("", "timeout", "seconds for which an unavailable broker is retried [default: 60]");
+
+/// The queues of a topic that a send creates. Source: RocketMQ 5.3.3 `DefaultMQProducer.defaultTopicQueueNums`.
+pub(crate) const NEW_TOPIC_QUEUES: i32 = 4;
+/// The time between two attempts, and the least between two requests for the route.
+const PAUSE: Duration = Duration::from_millis(200);
+/// A failover takes less. A longer outage is reported while the retries continue.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// The route of a topic, kept current.
+pub(crate) struct TopicBrokers<'a> {
+    pub session: &'a Session,
+    pub topic: &'a str,
+    timeout: Duration,
+    /// Whether sends create the topic. Its own route then lacks the brokers that have had none.
+    is_new: bool,
+    route: RefCell<TopicRouteData>,
+    refreshed: Cell<Instant>,
+    /// The broker names whose outage has been reported.
+    unavailable: RefCell<BTreeSet<String>>,
+}
+
+/// The failures of one request.
+pub(crate) struct Retries(Instant);
+
+impl<'a> TopicBrokers<'a> {
+    /// The brokers of a topic that exists.
+    pub async fn of(session: &'a Session, topic: &'a str, given: &Given) -> anyhow::Result<Self> {
+        match route(session, topic).await? {
+            Some(route) => Self::new(session, topic, given, route),
+            None => bail!("topic {topic} does not exist{}", topics::hint(session, topic).await),
+        }
+    }
+
+    /// The brokers of a topic, or those that create it at the first send, as for any producer.
+    pub async fn to_send(session: &'a Session, topic: &'a str, given: &Given) -> anyhow::Result<Self> {
+        if let Some(route) = route(session, topic).await? {
+            return Self::new(session, topic, given, route);
+        }
+        let hint = topics::hint(session, topic).await;
+        let Some(mut route) = route(session, topic::AUTO_CREATE).await? else {
+            bail!("topic {topic} does not exist (mqadmin updateTopic creates it){hint}");
+        };
+        warn(&format!("topic {topic} does not exist, and the first message creates it{hint}"));
+        for queues in &mut route.queue_datas {
+            queues.write_queue_nums = queues.write_queue_nums.min(NEW_TOPIC_QUEUES);
+        }
+        Ok(Self { is_new: true, ..Self::new(session, topic, given, route)? })
+    }
+
+    fn new(
+        session: &'a Session,
+        topic: &'a str,
+        given: &Given,
+        route: TopicRouteData,
+    ) -> anyhow::Result<Self> {
+        let timeout = Duration::from_secs(given.number::<u32>(TIMEOUT.key())?.unwrap_or(60).into());
+        let (route, refreshed) = (route.into(), Instant::now().into());
+        Ok(Self { session, topic, timeout, is_new: false, route, refreshed, unavailable: RefCell::default() })
+    }
+
+    /// The route as it was last read. It must not be held across an `await`.
+    pub fn route(&self) -> Ref<'_, TopicRouteData> {
+        self.route.borrow()
+    }
+
+    /// Reads the route again. Without a response the old one stays.
+    pub async fn refresh(&self) {
+        if self.refreshed.get().elapsed() < PAUSE {
+            return;
+        }
+        self.refreshed.set(Instant::now());
+        if let Ok(route) = self.session.route(if self.is_new { topic::AUTO_CREATE } else { self.topic }).await
+        {
+            self.route.replace(route);
+        }
+    }
+
+    /// The address of a broker name: the master's, or a slave's if it has no master.
+    pub fn address(&self, broker: &str) -> Result<String, AdminError> {
+        let route = self.route();
+        let found = route.broker_datas.iter().find(|data| data.broker_name == broker).and_then(address_in);
+        found.ok_or_else(|| AdminError::BrokerUnknown { broker: broker.to_owned() })
+    }
+
+    /// Makes a request that may be repeated without harm.
+    pub async fn ask<T>(
+        &self,
+        broker: &str,
+        request: impl AsyncFn(&str) -> Result<T, AdminError>,
+    ) -> Result<T, AdminError> {
+        let retries = Retries::begin();
+        loop {
+            let attempt = async { request(&self.address(broker)?).await };
+            match attempt.await {
+                Ok(response) => {
+                    self.unavailable.borrow_mut().remove(broker);
+                    return Ok(response);
+                }
+                Err(error) => self.prepare_retry(&retries, broker, error).await?,
+            }
+        }
+    }
+
+    /// Waits and refreshes the route; returns the error if it is final, or if the time is up.
+    pub async fn prepare_retry(
+        &self,
+        retries: &Retries,
+        broker: &str,
+        error: AdminError,
+    ) -> Result<(), AdminError> {
+        let elapsed = retries.0.elapsed();
+        if !is_transient(&error) || elapsed >= self.timeout {
+            return Err(error);
+        }
+        if elapsed >= SILENCE_MAX && self.unavailable.borrow_mut().insert(broker.to_owned()) {
+            warn(&format!("{broker} is unavailable, retrying: {error}"));
+        }
+        sleep(PAUSE).await;
+        self.refresh().await;
+        Ok(())
+    }
+}
+
+impl Retries {
+    /// Before the first attempt.
+    pub fn begin() -> Self {
+        Self(Instant::now())
+    }
+}
+
+async fn route(session: &Session, topic: &str) -> Result<Option<TopicRouteData>, AdminError> {
+    match session.route(topic).await {
+        Err(error) if error.is(ResponseCode::TopicNotExist) => Ok(None),
+        route => route.map(Some),
+    }
+}
+
+/// Whether a failover, a restart or less load can end this error.
+pub(crate) fn is_transient(error: &AdminError) -> bool {
+    use ResponseCode::{
+        FlowControl, GoAway, NotLeaderForQueue, ServiceNotAvailable, SystemBusy, SystemError,
+    };
+    let codes = [SystemError, SystemBusy, ServiceNotAvailable, NotLeaderForQueue, FlowControl, GoAway];
+    matches!(error, AdminError::Remoting(_) | AdminError::BrokerUnknown { .. })
+        || codes.into_iter().any(|code| error.is(code))
+}

@@ -1,0 +1,129 @@
+//! `backup`, and the restore of what it wrote.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+
+use protocol::header::{PullMessageRequestHeader, PullMessageResponseHeader};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
+
+use crate::terminal::{Terminal, eventually, numbers};
+
+/// Segments that expire at once, and frequent checkpoints.
+const BUSY: &[(&str, &str)] = &[("fileReservedTime", "0"), ("flushIntervalConsumeQueue", "10")];
+
+/// The end of a topic's only queue.
+fn queue_end(terminal: &Terminal, topic: &str) -> i64 {
+    let status = terminal.succeed(&format!("topicStatus -t {topic}"), b"");
+    status.lines().nth(1).unwrap().split_whitespace().nth(3).unwrap().parse().unwrap()
+}
+
+/// The response code of a consumer's pull, and the offset at which it is told to continue.
+fn pull(terminal: &Terminal, offset: i64) -> (Option<ResponseCode>, i64) {
+    let header = PullMessageRequestHeader {
+        consumer_group: "billing".into(),
+        topic: "kept".into(),
+        queue_offset: offset,
+        max_msg_nums: 1,
+        sys_flag: protocol::sys_flag::pull::SUBSCRIPTION,
+        subscription: Some("*".into()),
+        ..PullMessageRequestHeader::default()
+    };
+    let response = terminal.runtime.block_on(async {
+        let request = RemotingCommand::request_with(RequestCode::PullMessage, &header);
+        let address = terminal.brokers[0].local_addr().to_string();
+        admin::session::Session::start(None, None, None).exchange(&address, request).await.unwrap()
+    });
+    (response.response_code(), response.header::<PullMessageResponseHeader>().unwrap().next_begin_offset)
+}
+
+/// Backs a broker up while it takes sends and deletes segments, and restores it.
+fn back_up_and_restore(kind: &str, settings: &[(&str, &str)]) {
+    let settings = &[BUSY, settings].concat();
+    let mut terminal = Terminal::start(&["a"], settings);
+    ["expired", "load", "kept"].iter().for_each(|topic| terminal.create_topic(topic, 1));
+    terminal.succeed("produce -t expired", numbers(0..7).as_bytes());
+    let (rounds, is_done) = (AtomicU32::new(0), AtomicBool::new(false));
+    let acknowledged = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Relaxed) {
+                terminal
+                    .succeed("produce -t load", format!("{}\n", "x".repeat(50_000)).repeat(80).as_bytes());
+                terminal.succeed("deleteExpiredCommitLog", b"");
+                rounds.fetch_add(1, Relaxed);
+            }
+        });
+        eventually("segments expire", || rounds.load(Relaxed) >= 6);
+        let acknowledged = queue_end(&terminal, "load");
+        let busy = terminal.run("backup -c DefaultCluster -d busy", b"");
+        is_done.store(true, Relaxed);
+        assert!(busy.code == 0 && busy.out.contains(kind), "{busy:?}");
+        acknowledged
+    });
+    terminal.succeed("produce -t kept", numbers(0..100).as_bytes());
+    terminal.succeed("backup -c DefaultCluster -d quiet", b"");
+    assert!(terminal.run("backup -c DefaultCluster -d quiet", b"").errors.contains("exists already"));
+
+    // Only the test deletes segments from here on.
+    let settings = &[settings, &[("fileReservedTime", "72")][..]].concat();
+    restore(&mut terminal, "busy", settings);
+    let offsets = terminal.succeed("tail -t load -e --json", b"");
+    let offset = |line: &str| {
+        serde_json::from_str::<serde_json::Value>(line).unwrap()["queueOffset"].as_i64().unwrap()
+    };
+    let (offsets, end): (BTreeSet<i64>, _) =
+        (offsets.lines().map(offset).collect(), queue_end(&terminal, "load"));
+    assert!(
+        end >= acknowledged && offsets.iter().copied().eq(end - offsets.len() as i64..end),
+        "{offsets:?} {end}"
+    );
+    assert_eq!(queue_end(&terminal, "expired"), 7);
+
+    restore(&mut terminal, "quiet", settings);
+    terminal.succeed("produce -t kept", numbers(100..200).as_bytes());
+    assert_eq!(terminal.succeed("tail -t kept -e", b""), numbers(0..200));
+    // This consumer had read 50 messages that the backup lacks.
+    assert_eq!(pull(&terminal, 150), (Some(ResponseCode::PullOffsetMoved), 100));
+}
+
+fn restore(terminal: &mut Terminal, backup: &str, settings: &[(&str, &str)]) {
+    terminal.stop_broker();
+    let store = terminal.directory.path().join("a");
+    std::fs::remove_dir_all(&store).unwrap();
+    std::fs::rename(terminal.directory.path().join(backup).join("a"), &store).unwrap();
+    assert!(
+        Command::new("sha256sum")
+            .args(["--quiet", "-c", "SHA256SUMS"])
+            .current_dir(&store)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let config = terminal.config("a", settings);
+    if config.get("dLegerSelfId").is_some() {
+        let options = config.iter().map(|(key, value)| format!("--set={key}={value}"));
+        let words = ["mqbroker", "--beginNewGroup"].map(str::to_owned).into_iter().chain(options);
+        assert_eq!(broker::run_command(words.map(OsString::from)), ExitCode::SUCCESS);
+    }
+    terminal.start_broker("a", settings);
+    eventually("the topics have routes", || terminal.run("topicStatus -t kept", b"").code == 0);
+}
+
+#[test]
+fn a_backup_of_a_busy_master_is_restored() {
+    back_up_and_restore("classic master", &[]);
+}
+
+#[test]
+fn a_backup_of_a_busy_replica_is_restored() {
+    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let peers = format!("n0-{free}");
+    let raft = [
+        ("enableDLegerCommitLog", "true"),
+        ("dLegerGroup", "a"),
+        ("dLegerPeers", &peers),
+        ("dLegerSelfId", "n0"),
+    ];
+    back_up_and_restore("replica n0", &raft);
+}

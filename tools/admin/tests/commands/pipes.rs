@@ -1,0 +1,141 @@
+//! `tail` and `produce`.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+
+use serde_json::{Value, json};
+
+use crate::terminal::{Terminal, eventually, numbers};
+
+/// What the application set in each exported message, by message group and in order.
+fn by_group(export: &str) -> BTreeMap<String, Vec<Value>> {
+    let mut groups = BTreeMap::<String, Vec<Value>>::new();
+    for line in export.lines() {
+        let mut message: Value = serde_json::from_str(line).unwrap();
+        for member in [
+            "topic",
+            "brokerName",
+            "queueId",
+            "queueOffset",
+            "bornTimestamp",
+            "storeTimestamp",
+            "systemProperties",
+        ] {
+            message.as_object_mut().unwrap().remove(member).unwrap();
+        }
+        groups.entry(message["messageGroup"].to_string()).or_default().push(message);
+    }
+    groups
+}
+
+#[test]
+fn an_export_that_is_imported_loses_nothing() {
+    let terminal = Terminal::start(&["a", "b"], &[]);
+    terminal.create_topic("from", 4);
+    terminal.create_topic("to", 3);
+    let message = |number: usize| {
+        let mut message = json!({
+            "msgId": format!("id-{number}"), "tags": "täg", "keys": ["k", number.to_string()], "flag": 7,
+            "messageGroup": format!("group-{}", number % 23), "properties": {"a": "\"\u{1b}\u{9b}\n"},
+        });
+        match number % 50 {
+            0 => message["bodyBase64"] = "//4ACg==".into(),
+            1 => (message["body"], message["compressed"]) = ("long\r\n".repeat(9_000).into(), true.into()),
+            2 => (message["body"], message["rawCompression"]) = ("no zlib".into(), 3.into()),
+            _ => message["body"] = format!("\u{7f} {number}").into(),
+        }
+        message
+    };
+    let mut sent = BTreeMap::<String, Vec<Value>>::new();
+    (0..1_000)
+        .map(message)
+        .for_each(|one| sent.entry(one["messageGroup"].to_string()).or_default().push(one));
+    let input: Vec<String> = (0..1_000).map(|number| message(number).to_string()).collect();
+    let said = terminal.succeed("produce -t from --json", input.join("\r\n").as_bytes());
+    assert_eq!(said, "{\"topic\":\"from\",\"sent\":1000}\n");
+
+    let export = terminal.succeed("tail -t from -e --json", b"");
+    assert!(export.contains("\"brokerName\":\"a\"") && export.contains("\"brokerName\":\"b\""));
+    assert!(by_group(&export) == sent);
+    terminal.succeed("produce -t to --json", export.as_bytes());
+    assert!(by_group(&terminal.succeed("tail -t to -e --json", b"")) == sent);
+    assert!(!terminal.run("consumerProgress -g TOOLS_CONSUMER", b"").out.contains("from"));
+}
+
+#[test]
+fn a_bad_line_ends_the_import_after_the_lines_before_it() {
+    let terminal = Terminal::start(&["a", "b"], &[("maxMessageSize", "1024")]);
+    let good: String =
+        (0..300).map(|number| format!("{{\"body\":\"{number}\",\"messageGroup\":\"{number}\"}}\n")).collect();
+    let long = |bytes| format!("{{\"body\":\"{}\"}}", "x".repeat(bytes));
+    // The last one is refused by the broker.
+    for (topic, bad) in
+        [("malformed", "{\"body\":".to_owned()), ("long", long(5 << 20)), ("refused", long(2_000))]
+    {
+        terminal.create_topic(topic, 2);
+        let ended =
+            terminal.run(&format!("produce -t {topic} --json"), format!("{good}{bad}\n{good}").as_bytes());
+        assert_eq!((ended.code, ended.out.as_str()), (1, ""));
+        assert!(ended.errors.starts_with("mqadmin produce: line 301: "), "{}", ended.errors);
+        assert!(
+            ended.errors.ends_with("Sent 300 messages: lines 1 to 300. No other line was sent.\n"),
+            "{}",
+            ended.errors
+        );
+        assert_eq!(terminal.succeed(&format!("tail -t {topic} -e"), b"").lines().count(), 300);
+    }
+}
+
+#[test]
+fn tail_begins_and_ends_where_its_options_say() {
+    let terminal = Terminal::start(&["a", "b"], &[]);
+    terminal.create_topic("T", 2);
+    terminal.succeed("produce -t T -b b -i 0 -c old", numbers(0..600).as_bytes());
+    let newest: Value = serde_json::from_str(&terminal.succeed("tail -t T -l 1 -e --json", b"")).unwrap();
+    let later = newest["storeTimestamp"].as_i64().unwrap() + 1;
+    eventually("the clock advances", || jiff::Timestamp::now().as_millisecond() > later);
+    terminal.succeed("produce -t T -b a -i 1", numbers(600..605).as_bytes());
+    for (options, expected) in [
+        ("-e", 0..605),
+        ("--from 1h -e", 0..605),
+        ("--from start -c 3", 0..3),
+        ("--from end -e", 0..0),
+        (&format!("--from {later} -e"), 600..605),
+        ("-l 8 -e", 597..605),
+        ("-l 9999 -e", 0..605),
+        ("-l 2 -s old -e", 598..600),
+        ("-b a -e", 600..605),
+        ("-c 0", 0..0),
+    ] {
+        assert_eq!(terminal.succeed(&format!("tail -t T {options}"), b""), numbers(expected), "{options}");
+    }
+}
+
+#[test]
+fn both_commands_outlast_a_restart_and_tail_ends_with_its_reader() {
+    let mut terminal = Terminal::start(&["a"], &[]);
+    terminal.create_topic("T", 2);
+    let (mut tail, mut produce) =
+        (terminal.spawn("tail -t T --from start"), terminal.spawn("produce -t T -g one"));
+    let (mut input, mut output) =
+        (produce.stdin.take().unwrap(), BufReader::new(tail.stdout.take().unwrap()).lines());
+    let mut read = |count| output.by_ref().take(count).map(|line| line.unwrap() + "\n").collect::<String>();
+    input.write_all(numbers(0..100).as_bytes()).unwrap();
+    assert_eq!(read(100), numbers(0..100));
+
+    // The broker returns at another address, and a new one joins.
+    terminal.stop_broker();
+    input.write_all(numbers(100..200).as_bytes()).unwrap();
+    drop(input);
+    terminal.start_broker("a", &[]);
+    assert_eq!(read(100), numbers(100..200));
+    assert!(produce.wait().unwrap().success());
+    terminal.start_broker("b", &[]);
+    terminal.create_topic("T", 2);
+    terminal.succeed("produce -t T -b b", b"200");
+    assert_eq!(read(1), "200\n");
+
+    drop(output);
+    eventually("tail ends", || tail.try_wait().unwrap().is_some());
+    assert!(tail.wait().unwrap().success());
+}

@@ -1,0 +1,143 @@
+//! A cluster in this process, and `mqadmin` as a process of its own, with its standard streams.
+
+use std::io::Write;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use broker::{Broker, Config, Start};
+use daemon::Properties;
+use disk::MemDisk;
+use namesrv::NameServer;
+use net::Network;
+use tempfile::TempDir;
+
+pub struct Terminal {
+    pub brokers: Vec<Broker>,
+    name_server: NameServer,
+    pub runtime: tokio::runtime::Runtime,
+    pub directory: TempDir,
+}
+
+/// How a command ended.
+#[derive(Debug)]
+pub struct Ended {
+    pub code: i32,
+    pub out: String,
+    pub errors: String,
+}
+
+fn properties(pairs: &[(&str, &str)]) -> Properties {
+    let mut keys = Properties::new();
+    [("bindAddress", "127.0.0.1"), ("listenPort", "0")]
+        .iter()
+        .chain(pairs)
+        .for_each(|(key, value)| keys.insert(*key, *value));
+    keys
+}
+
+/// Waits until a condition holds.
+pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let give_up = Instant::now() + Duration::from_secs(120);
+    while !holds() {
+        assert!(Instant::now() < give_up, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+impl Terminal {
+    /// A name server, and a broker for each name, with these settings.
+    pub fn start(names: &[&str], settings: &[(&str, &str)]) -> Self {
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let mut config = namesrv::Config::default();
+        config.update(&properties(&[])).unwrap();
+        let start = async {
+            NameServer::start(config, &runtime::Runtime::system(), &Network::Tcp, Arc::new(MemDisk::new()))
+        };
+        let name_server = runtime.block_on(start).unwrap();
+        let mut terminal =
+            Self { brokers: Vec::new(), name_server, runtime, directory: TempDir::new().unwrap() };
+        names.iter().for_each(|name| terminal.start_broker(name, settings));
+        terminal
+    }
+
+    /// The configuration of a broker whose store is the directory of its name.
+    pub fn config(&self, name: &str, settings: &[(&str, &str)]) -> Properties {
+        let root = self.directory.path().join(name).display().to_string();
+        let name_server = self.name_server.local_addr().to_string();
+        let common = [
+            ("brokerName", name),
+            ("brokerIP1", "127.0.0.1"),
+            ("grpcServerPort", "0"),
+            ("namesrvAddr", &name_server),
+            ("storePathRootDir", &root),
+            ("mappedFileSizeCommitLog", "8388608"),
+            ("diskSpaceWarningLevelRatio", "99"),
+            ("cleanFileForciblyEnable", "false"),
+        ];
+        properties(&[&common, settings].concat())
+    }
+
+    pub fn start_broker(&mut self, name: &str, settings: &[(&str, &str)]) {
+        let config = Config::parse(&self.config(name, settings)).unwrap().0;
+        let broker = self.runtime.block_on(async { Broker::start(Start::new(config)).await }).unwrap();
+        let address = broker.local_addr().to_string();
+        self.brokers.push(broker);
+        eventually("the broker registers", || {
+            self.run("topicRoute -t DefaultCluster", b"").out.contains(&address)
+        });
+    }
+
+    /// Stops the broker that was started last.
+    pub fn stop_broker(&mut self) {
+        let broker = self.brokers.pop().unwrap();
+        self.runtime.block_on(async { broker.stop().await }).unwrap();
+    }
+
+    pub fn create_topic(&self, topic: &str, queues: u32) {
+        self.succeed(&format!("updateTopic -c DefaultCluster -t {topic} -r {queues} -w {queues}"), b"");
+        let has_all = || {
+            self.run(&format!("topicRoute -t {topic}"), b"").out.matches("readQueueNums").count()
+                == self.brokers.len()
+        };
+        eventually("the topic has its route", has_all);
+    }
+
+    pub fn spawn(&self, line: &str) -> Child {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_mqadmin"));
+        command.args(line.split(' ')).env("NAMESRV_ADDR", self.name_server.local_addr().to_string());
+        command.current_dir(self.directory.path());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    }
+
+    pub fn run(&self, line: &str, input: &[u8]) -> Ended {
+        let mut child = self.spawn(line);
+        // A command that fails stops reading.
+        let _ = child.stdin.take().unwrap().write_all(input);
+        let output = child.wait_with_output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        Ended { code: output.status.code().unwrap(), out: text(output.stdout), errors: text(output.stderr) }
+    }
+
+    /// The output of a command that must succeed without a warning.
+    pub fn succeed(&self, line: &str, input: &[u8]) -> String {
+        let ended = self.run(line, input);
+        assert!(ended.code == 0 && ended.errors.is_empty(), "{line}: {} {}", ended.code, ended.errors);
+        ended.out
+    }
+}
+
+impl Drop for Terminal {
+    /// A broker whose directory vanishes ends the process.
+    fn drop(&mut self) {
+        while !self.brokers.is_empty() {
+            self.stop_broker();
+        }
+    }
+}
+
+/// The lines of these numbers.
+pub fn numbers(range: std::ops::Range<u32>) -> String {
+    range.map(|number| format!("{number}\n")).collect()
+}
