@@ -46,6 +46,14 @@ accepts plain text. */ -}}
 {{- if and (.Values.grpc).probes $isPlain (not $isHidden) }}grpc: { port: 8081 }{{ else }}tcpSocket: { port: remoting }{{ end }}
 {{- end }}
 
+{{- /* The TLS settings of a broker as options for mqadmin. */ -}}
+{{- define "trireme.probeTls" -}}
+{{- if .Values.broker.configSecret }} -Dtls.config.file=/etc/trireme/broker.conf{{ end }}
+{{- range $key, $value := .Values.broker.config }}
+{{- if hasPrefix "tls." $key }} -D{{ $key }}={{ $value }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{- /* Arguments for a map of configuration keys. Helm reads every number as a floating-point one, and prints large ones with an exponent. */ -}}
 {{- define "trireme.settings" -}}
 {{- range $key, $value := . }}

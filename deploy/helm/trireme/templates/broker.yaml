@@ -80,6 +80,11 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_INDEX
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
+            {{- with include "trireme.probeTls" . | trim }}
+            # mqadmin finds the client certificate for the readiness probe here.
+            - name: JAVA_OPT
+              value: {{ quote . }}
+            {{- end }}
           args:
             {{- if .Values.broker.configSecret }}
             - --configFile=/etc/trireme/broker.conf

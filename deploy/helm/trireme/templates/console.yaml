@@ -77,7 +77,14 @@ spec:
           ports:
             - { name: http, containerPort: 8088 }
           readinessProbe:
-            exec: { command: [/bin/mqconsole, --health] }
+            exec:
+              command:
+                - /bin/mqconsole
+                - --health
+                {{- if .Values.console.configSecret }}
+                # It may enforce TLS.
+                - --configFile=/etc/trireme/config/console.conf
+                {{- end }}
             periodSeconds: 5
             timeoutSeconds: 3
           livenessProbe:
