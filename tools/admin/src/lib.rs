@@ -40,6 +40,7 @@ use std::io::{BufWriter, IsTerminal, Write, stdout};
 use std::process::ExitCode;
 
 pub use error::AdminError;
+pub use produce::queue_of_group;
 use protocol::version;
 
 use crate::call::{Call, Command};

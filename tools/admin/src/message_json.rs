@@ -183,7 +183,7 @@ impl MessageJson {
 }
 
 /// Refuses a property that a broker would drop, or store as other properties.
-pub(crate) fn check_property(name: &str, value: &str) -> anyhow::Result<()> {
+pub fn check_property(name: &str, value: &str) -> anyhow::Result<()> {
     ensure!(!name.is_empty() && !value.is_empty(), "property {name:?} has an empty name or value");
     ensure!(
         !name.contains([NAME_VALUE_SEPARATOR, PROPERTY_SEPARATOR]) && !value.contains(PROPERTY_SEPARATOR),
@@ -192,7 +192,8 @@ pub(crate) fn check_property(name: &str, value: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn is_system(name: &str) -> bool {
+/// Whether applications may not set a property of this name.
+pub fn is_system(name: &str) -> bool {
     names::SYSTEM_NAMES.contains(&name)
         || [names::PRIORITY, names::LITE_TOPIC].contains(&name)
         || name.starts_with(names::TRANSIENT_PREFIX)

@@ -95,7 +95,7 @@ fn order(queue: &MessageQueue) -> (&String, i32) {
 }
 
 /// The index of a message group's queue. Source: RocketMQ 5.5.0 `SendMessageQueueSelector`, with Guava's jump consistent hash.
-fn queue_of_group(group: &str, queues: usize) -> usize {
+pub fn queue_of_group(group: &str, queues: usize) -> usize {
     let (mut state, mut candidate, mut next) = (i64::from(java_hash(group)) as u64, 0, 0);
     while (0..queues as i64).contains(&next) {
         candidate = next;
