@@ -92,7 +92,8 @@ fn health(config: &Config) -> Result<(), ConsoleError> {
     let unhealthy = |reason: String| ConsoleError::Unhealthy { reason };
     // The check connects as a browser would have to.
     let enable = if config.is_https_only() { TlsEnable::Yes } else { TlsEnable::No };
-    let keys = TlsKeys { mode: TlsServerMode::Disabled, enable, ..config.tls.clone() };
+    let keys =
+        TlsKeys { mode: TlsServerMode::Disabled, enable, members_trust: String::new(), ..config.tls.clone() };
     let network = TlsFiles::open(&keys)?.over(&Network::Tcp);
     let status = runtime.map_err(ConsoleError::Threads)?.block_on(async {
         let asking = ask(&network, config.console.listen_port);
