@@ -3,7 +3,7 @@
 // The drawing is stretched to its place; texts lie beside it in HTML, so that they are never distorted.
 
 import { h, svg } from "./dom.js";
-import { clock, rate } from "./text.js";
+import { brief, clock, rate } from "./text.js";
 
 const WIDE = 1000;
 const HIGH = 100;
@@ -20,7 +20,7 @@ const line = (spots) => spots.map(([x, y], at) => `${at ? "L" : "M"}${x.toFixed(
  * `points` are `[time, first, second]`; `names` name the two figures; `marks` are `{at, text}`, drawn as upright lines.
  * `spanMs` is the least time that the chart shows.
  */
-export function chart({ points, names, marks = [], spanMs = 2 * 60000, show = rate }) {
+export function chart({ points, names, marks = [], spanMs = 2 * 60000, show = (value) => (Number.isInteger(value) ? brief(value) : rate(value)) }) {
   const last = points.at(-1)?.[0] ?? Date.now();
   const first = Math.min(points[0]?.[0] ?? last, last - spanMs);
   const top = round(Math.max(...points.flatMap((point) => [point[1], names[1] ? point[2] : 0]), 4));

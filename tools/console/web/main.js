@@ -171,8 +171,10 @@ function jump() {
   const look = async (event) => {
     const [text, mine] = [event.target.value.trim(), ++asked];
     if (!text) return found.replaceChildren();
-    const [inTopics, inGroups] = await Promise.all([ask("topics", { text, count: 8 }), ask("groups", { text, count: 8 })]);
+    const lists = await Promise.all([ask("topics", { text, count: 8 }), ask("groups", { text, count: 8 })]).catch((error) => error);
     if (mine !== asked) return;
+    if (lists instanceof Error) return found.replaceChildren(h("li", { class: "problem" }, lists.message));
+    const [inTopics, inGroups] = lists;
     const line = (kind, name) => h("li", {}, h("a", { href: to(kind, name), onclick: () => dialog.close() }, name, h("small", {}, kind)));
     found.replaceChildren(...inTopics.rows.map((row) => line("topic", row.name)), ...inGroups.rows.map((row) => line("group", row.name)));
   };

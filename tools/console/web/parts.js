@@ -85,7 +85,7 @@ export function missing(late) {
   const [refused, silent] = [all.filter(([, gap]) => typeof gap === "string"), all.filter(([, gap]) => typeof gap !== "string")];
   const causes = Map.groupBy(refused, ([, reason]) => reason.split(". (")[0]);
   return [
-    [...causes.values()].map((same) => h("p", { class: "trouble", role: "alert" }, `No current data from ${same.map(([broker]) => broker).join(", ")}. ${same[0][1]}`)),
+    [...causes.values()].map((same) => h("p", { class: "trouble", role: "alert" }, `${same.map(([broker]) => broker).join(", ")} refused a request of this page. ${same[0][1]}`)),
     silent.length > 0 && h("p", { class: "late", role: "status" },
       silent.map(([broker, since]) => `${broker} did not respond: ${since ? `its data is ${span(Date.now() - since)} old` : "its data is missing"}. `)),
   ];

@@ -13,6 +13,7 @@ use crate::http::Question;
 use crate::pages::members::{self, Members};
 use crate::pages::topics::contains;
 use crate::pages::{Rows, all_brokers, part_of};
+use crate::watch::is_system_group;
 
 /// The group of the producer inside each remoting client. Source: RocketMQ `MixAll.CLIENT_INNER_PRODUCER_GROUP`.
 const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
@@ -25,12 +26,16 @@ pub(super) struct Consumers {
     members: Members,
 }
 
-/// The groups that had members at the last poll, or whose members the brokers did not tell.
+/// The groups that may have members: all but those that had none at the last poll.
 pub(super) async fn consumers(console: &Console, values: &Question) -> Result<Rows<Consumers>, ConsoleError> {
-    let mut late = console.directory.groups(&console.session).await?.late.clone();
+    let list = console.directory.groups(&console.session).await?;
+    let mut late = list.late.clone();
     let brokers = &all_brokers(console, &*console.directory.masters(&console.session).await?);
-    let polled = console.watched.groups.all().into_iter().filter(|group| group.members != Some(0));
-    let names = polled.map(|group| group.name).filter(|name| contains(name, values.text("text")));
+    let is_offline =
+        |name: &str| console.watched.groups.sketch(name).is_some_and(|(view, _)| view.members == Some(0));
+    let is_asked =
+        |name: &String| !is_system_group(name) && contains(name, values.text("text")) && !is_offline(name);
+    let names = list.all.iter().map(|group| group.name.clone()).filter(is_asked);
     let part = part_of(names.collect(), values)?;
     let rows = ask_all(part.rows, |name: String| async move {
         let mut late = Late::default();

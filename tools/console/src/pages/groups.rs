@@ -1,5 +1,6 @@
 //! The list of consumer groups, with their last polled state.
 
+use admin::groups::connection_at;
 use serde::Serialize;
 
 use crate::console::Console;
@@ -39,6 +40,13 @@ pub(super) async fn show(console: &Console, values: &Question) -> Result<Rows<Ro
         seen.iter().for_each(|seen| late.extend(&seen.late));
         Row { name: name.to_owned(), is_enabled, seen, points: points.unwrap_or_default() }
     };
-    let rows = part.rows.into_iter().map(row).collect();
+    let rows: Vec<Row> = part.rows.into_iter().map(row).collect();
+    if let Some(row) = rows.iter().find(|row| row.seen.as_ref().is_some_and(|seen| seen.members.is_none())) {
+        // No broker has told the poll about this group. Asking again finds a missing permission.
+        for (broker, address) in &*console.directory.masters(&console.session).await? {
+            let asked = Some(connection_at(&console.session, address, &row.name));
+            let _ = console.answers.members.ask(broker, &row.name, asked, &mut late).await;
+        }
+    }
     Ok(Rows { total: part.total, rows, late })
 }

@@ -7,13 +7,14 @@ use protocol::header::RaftTransferLeaderRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use serde::{Deserialize, Serialize};
 
-use crate::answers::PATIENCE;
+use crate::answers::{Late, PATIENCE};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::topics::{Kind, own_names};
+use crate::refusal::cause;
 use crate::watch::{ClusterView, Event, GroupView, Notice, Point, notices};
 
-/// Groups that are shown here: those that are furthest behind.
+/// Groups that are shown here: those with the highest lag.
 const GROUPS: usize = 8;
 
 #[derive(Debug, Serialize)]
@@ -27,6 +28,8 @@ pub(super) struct Overview {
     /// `None` until a broker has answered.
     topic_count: Option<usize>,
     group_count: usize,
+    /// The brokers that did not list their topics. One that refuses the console is not unreachable.
+    late: Late,
 }
 
 /// A group with a few points of its lag.
@@ -48,6 +51,14 @@ pub(super) async fn show(console: &Console) -> Overview {
     let groups = groups.into_iter().filter_map(sketched).map(|(view, points)| Sketched { view, points });
     // A late number of topics does not delay the page.
     let topics = tokio::time::timeout(PATIENCE, console.directory.topics(&console.session)).await;
+    let mut late = Late::default();
+    match &topics {
+        Ok(Ok(topics)) => late.extend(&topics.late),
+        Ok(Err(error)) if cause(error).is_some() => {
+            cluster.brokers.iter().for_each(|broker| late.refuse(&broker.name, error))
+        }
+        _ => {}
+    }
     Overview {
         notices,
         events: console.watched.events.lock().latest(),
@@ -64,6 +75,7 @@ pub(super) async fn show(console: &Console) -> Overview {
             topics.all.iter().filter(|topic| Kind::of(&topic.name, &names) == Kind::Own).count()
         }),
         group_count,
+        late,
         cluster: Arc::unwrap_or_clone(cluster),
     }
 }

@@ -3,9 +3,9 @@
 import { chart, sketch } from "../chart.js";
 import { h } from "../dom.js";
 import { form, tell } from "../form.js";
-import { button, lag, section, state, table, to } from "../parts.js";
+import { button, lag, missing, section, state, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
-import { bytes, clock, count, moment, rate, several, span } from "../text.js";
+import { bytes, count, moment, rate, several, span } from "../text.js";
 
 const DAY_MS = 24 * 3600000;
 
@@ -62,13 +62,27 @@ function progress(replica, broker) {
   return h("span", { class: `progress ${replica.is_leader ? "leads" : ""}` }, h("i", { style: { width: `${part * 100}%` } }));
 }
 
-function standing(replica, broker) {
+/** Why a broker refuses the console's requests, if it does. */
+const refusal = ({ late }, name) => typeof late[name] === "string" && late[name];
+
+const isFull = ({ findings: all = [] }, { address }) => all.some(({ rule, subject }) => rule === "disk-full" && subject.split(/[ ()]/).includes(address));
+
+function standing(replica, broker, data) {
+  const refused = replica.missed > 0 && refusal(data, broker.name);
+  if (refused) return state("bad", refused.split(":")[0].toLowerCase());
   if (!replica.is_alive) return state("bad", replica.seen ? `unreachable for ${span(Date.now() - replica.seen)}` : "unreachable");
   if (!replica.seen && replica.missed) return state("warn", "no response yet");
   if (replica.is_leader) return state("good", broker.is_raft ? "leader" : "master");
   if (replica.on_probation) return state("warn", "catching up, non-voting");
   const isNear = replica.behind < (broker.is_raft ? 100 : 1 << 20);
   return isNear ? state("calm", "in sync") : state("warn", `lag: ${broker.is_raft ? several(replica.behind, "entry", "entries") : bytes(replica.behind)}`);
+}
+
+/** The latest events. The poll takes a broker that refuses it for unreachable, so such events are left out. */
+function events(data, started) {
+  const shown = data.events.filter((event) => event.is_leader || !refusal(data, event.broker)).slice(0, 12);
+  const line = (event) => h("li", { class: event.is_leader ? "leader" : "" }, h("time", {}, moment(event.at)), `${event.text} (${event.broker})`);
+  return shown.length ? h("ol", { class: "events" }, shown.map(line)) : h("p", { class: "empty" }, `No events since the console started at ${moment(started)}.`);
 }
 
 export default function overview(route) {
@@ -82,18 +96,18 @@ export default function overview(route) {
       route.refresh();
     },
   });
-  const row = (broker, replica) => h("tr", { "data-key": replica.address },
+  const row = (broker, replica, data) => h("tr", { "data-key": replica.address },
     h("td", {}, h("b", {}, replica.name), h("small", {}, replica.address)),
-    h("td", {}, progress(replica, broker), standing(replica, broker), isLate(replica) && replica.seen > 0 && h("small", {}, `as of ${span(Date.now() - replica.seen)} ago`)),
-    h("td", { class: "number" }, rate(replica.put_rate)), h("td", { class: "number" }, rate(replica.get_rate)),
-    h("td", { class: "number wide" }, `${Math.round(replica.disk * 100)} %`),
-    h("td", { class: "wide" }, replica.version, replica.booted > 0 && h("small", {}, `up ${span(Date.now() - replica.booted)}`)),
+    h("td", {}, progress(replica, broker), standing(replica, broker, data), isFull(data, replica) && h("div", {}, state("bad", "disk full")), isLate(replica) && replica.seen > 0 && h("small", {}, `as of ${span(Date.now() - replica.seen)} ago`)),
+    [replica.put_rate, replica.get_rate].map((value) => h("td", { class: "number" }, replica.is_alive && replica.seen ? rate(value) : "–")),
+    h("td", { class: "number wide" }, replica.seen ? `${Math.round(replica.disk * 100)} %` : "–"),
+    h("td", { class: "wide" }, replica.version, replica.is_alive && replica.booted > 0 && h("small", {}, `up ${span(Date.now() - replica.booted)}`)),
     route.mayChange && h("td", { class: "act wide" }, broker.is_raft && replica.is_alive && !replica.is_leader && button("Make leader", () => lead(broker, replica), "quiet")));
-  const broker = (one) => h("table", { "data-key": one.name, class: "broker" },
+  const broker = (one, data) => h("table", { "data-key": one.name, class: "broker" },
     h("caption", {}, h("b", {}, one.name), ` ${one.cluster}`, one.is_raft && `, term ${one.term}`, stored(one)),
-    h("thead", {}, h("tr", {}, ["Replica", "Log", "In / s", "Out / s", "Disk", "Version"].map((name, at) =>
+    h("thead", {}, h("tr", {}, ["Replica", "State", "In / s", "Out / s", "Disk", "Version"].map((name, at) =>
       h("th", { scope: "col", class: ["", "", "number", "number", "number wide", "wide"][at] }, name)), route.mayChange && h("th", { class: "wide" }))),
-    h("tbody", {}, one.replicas.map((replica) => row(one, replica))));
+    h("tbody", {}, one.replicas.map((replica) => row(one, replica, data))));
 
   return {
     title: "Overview",
@@ -106,17 +120,15 @@ export default function overview(route) {
         data.notices.length > 0 && h("ul", { class: "notices" }, data.notices.map((notice) =>
           h("li", { class: notice.is_bad ? "bad" : "warn" }, notice.link ? h("a", { href: to(...notice.link.split("/")) }, notice.text) : notice.text))),
         chart({ points: sum(data.traffic), names: ["in / s", "out / s"], marks: data.events.filter((event) => event.is_leader).map(({ at, broker: name }) => ({ at, text: `new leader of ${name}` })).reverse() }),
-        section("Brokers", h("div", { class: "table" }, data.cluster.brokers.map(broker))),
+        section("Brokers", missing(Object.fromEntries(Object.entries(data.late).filter(([name]) => refusal(data, name)))), h("div", { class: "table" }, data.cluster.brokers.map((one) => broker(one, data)))),
         h("div", { class: "pair" },
           section("Highest consumer lag", table([
             { name: "Consumer group", of: (group) => h("a", { href: to("group", group.name) }, group.name) },
             { name: "Lag", kind: "number", of: lag },
             { name: "", kind: "wide", of: (group) => sketch(group.points) },
             { name: "Members", kind: "number", of: (group) => count(group.members) },
-          ], data.groups, "No consumer groups yet.")),
-          section("Events", data.events.length
-            ? h("ol", { class: "events" }, data.events.slice(0, 12).map((event) => h("li", { class: event.is_leader ? "leader" : "" }, h("time", {}, clock(event.at)), `${event.text} (${event.broker})`)))
-            : h("p", { class: "empty" }, `No events since the console started at ${moment(route.started)}.`))),
+          ], data.groups, unless(data.late, "No consumer groups yet."))),
+          section("Events", events(data, route.started))),
       ];
     },
   };

@@ -64,9 +64,9 @@ fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
 
     // The new password is in force, and the user has no permission for the cluster.
     let of_shop = servers.console("of-shop", "accessKey=<b>shop\nsecretKey=second-secret");
-    for page in ["users", "producers"] {
+    for page in ["users", "producers", "groups?kind=all"] {
         browser.open(&format!("{of_shop}/{page}"));
-        browser.wait_for_text("No current data from broker-a, broker-b. Permission denied");
+        browser.wait_for_text("broker-a, broker-b refused a request of this page. Permission denied");
     }
 
     browser.open(&format!("{home}/users"));
@@ -115,6 +115,11 @@ fn every_page_names_missing_and_wrong_credentials() {
             browser.open(&format!("{home}/{page}"));
             browser.wait_for_text(named);
         }
+        browser.open(&format!("{home}/"));
+        browser.wait_for(&format!(
+            "document.querySelector('.broker .state').innerText === '{}'",
+            named.to_lowercase()
+        ));
     }
     assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
 }
