@@ -133,7 +133,7 @@ impl Browser {
             "[...document.querySelectorAll('dialog[open] button, dialog[open] a, button, a')].find((one) => one.textContent.trim() === {})",
             json!(text)
         );
-        self.wait_for(&found);
+        // One script finds and presses it: a link in a notice is gone after a few seconds.
         self.wait_for(&format!("{found}.click() === undefined"));
     }
 
