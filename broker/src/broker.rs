@@ -241,7 +241,7 @@ fn serve_grpc(brokers: &mut [Broker]) {
         broker.router.serve_grpc(endpoint.connections());
         broker.grpc_addr = endpoint.listen(&broker.parts.config.get(), &broker.parts.network).unwrap_or_else(|error| {
             let advice = "set grpcServerPort to a free port, or to 0 for none";
-            tracing::warn!(%error, "clients that speak gRPC reach this broker through listenPort alone; {advice}");
+            tracing::warn!(%error, "cannot listen on the gRPC port; serving gRPC on listenPort only; {advice}");
             None
         });
     }

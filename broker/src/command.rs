@@ -125,7 +125,7 @@ async fn run_all(starts: Vec<Start>) -> Result<(), BrokerError> {
 fn announce(broker: &Broker) {
     let (name, address) = (&broker.identity().broker, &broker.identity().advertised);
     if let Some(needs) = broker.needs_operator() {
-        return say(&format!("The broker[{name}, {address}] runs and serves nobody: {needs}"));
+        return say(&format!("The broker[{name}, {address}] is running but cannot serve clients: {needs}"));
     }
     let servers = &broker.parts().config.get().broker.namesrv_addr;
     let servers = if servers.is_empty() { String::new() } else { format!(" and name server is {servers}") };

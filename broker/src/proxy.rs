@@ -65,7 +65,7 @@ fn check(config: &Config) -> Result<(), BrokerError> {
             has_credentials,
             "innerClientAuthenticationCredentials",
             "",
-            "the brokers' own, which check the users",
+            "the same credentials as on the brokers",
         )
         .finish()?;
     Ok(())

@@ -38,7 +38,7 @@ impl GuardKeys {
             return Some(("initAuthenticationUser", r#"{"username":"…","password":"…"}"#));
         }
         let is_open_to_nobody = self.authentication_enabled && self.broker().is_none();
-        is_open_to_nobody.then_some((BROKERS, "what brokers sign with: without it none could register"))
+        is_open_to_nobody.then_some((BROKERS, "the brokers' credentials, which they need to register"))
     }
 
     /// A warning for the operator of a name server without authentication.

@@ -36,7 +36,7 @@ pub(super) fn announcement(parts: &Arc<BrokerParts>) -> Row {
 }
 
 fn replica(parts: &BrokerParts) -> Result<&RaftReplica, BrokerError> {
-    let mode = "Raft administration of a broker that is in no group";
+    let mode = "Raft administration without enableDLegerCommitLog=true";
     parts.log.replica().ok_or(BrokerError::ModeUnserved { mode })
 }
 

@@ -43,7 +43,7 @@ fn files<'a>(requests: &'a Requests, instead: &'static str) -> Result<&'a Arc<Ac
 }
 
 const PUT_INSTEAD: &str = "this broker has users instead of accounts: `mqadmin createUser -u <accessKey> -p <secretKey>` makes one, \
-                           and `mqadmin createAcl -s User:<accessKey> -r Topic:<topic> -a Pub,Sub -d Allow` says what he may do";
+                           and `mqadmin createAcl -s User:<accessKey> -r Topic:<topic> -a Pub,Sub -d Allow` grants permissions";
 const DELETE_INSTEAD: &str =
     "this broker has users instead of accounts: `mqadmin deleteUser -u <accessKey>` deletes one";
 const WHITE_LIST_INSTEAD: &str = "this broker has users instead of accounts, and all clients have to sign: the option -i of \

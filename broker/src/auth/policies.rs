@@ -102,7 +102,7 @@ impl Entry for Acl {
 
     fn of_info(info: AclInfo) -> Result<(String, Self), String> {
         let subject = info.subject.as_deref().unwrap_or_default();
-        let user = user_of(subject).ok_or_else(|| format!("{subject} is no user"))?;
+        let user = user_of(subject).ok_or_else(|| format!("{subject} is not a user"))?;
         Ok((user.to_owned(), Self::read(&info).map_err(|error| error.to_string())?))
     }
 }

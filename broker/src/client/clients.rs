@@ -248,7 +248,7 @@ impl Clients {
             if notified.insert(channel.id())
                 && let Err(error) = channel.send_oneway(command)
             {
-                tracing::debug!(peer = %channel.peer(), %error, "a consumer was not told of its group's change");
+                tracing::debug!(peer = %channel.peer(), %error, "failed to notify a consumer of a change in its group");
             }
         }
     }

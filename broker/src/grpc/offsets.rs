@@ -100,7 +100,12 @@ pub(super) async fn query(client: &Arc<GrpcClient>, request: QueryOffsetRequest)
             let header = SearchOffsetRequestHeader { topic, queue_id, timestamp, ..Default::default() };
             RemotingCommand::request_with(RequestCode::SearchOffsetByTimestamp, &header)
         }
-        Err(_) => return refused(Code::BadRequest, "there is no such policy"),
+        Err(_) => {
+            return refused(
+                Code::BadRequest,
+                "unknown query_offset_policy; expected BEGINNING, END or TIMESTAMP",
+            );
+        }
     };
     let answer = client.order(&broker, command).await?;
     // All three answers have the offset under the same name.

@@ -63,7 +63,15 @@ impl Receipt {
             let queue = words.next()?.parse().ok().filter(|queue| *queue >= 0)?;
             (words.count() >= 6).then(|| Self { queue, queue_offset, physical_offset, text: text.to_owned() })
         };
-        read().map_or_else(|| refused(Code::InvalidReceiptHandle, "this is no receipt handle"), Ok)
+        read().map_or_else(
+            || {
+                refused(
+                    Code::InvalidReceiptHandle,
+                    "malformed receipt handle; use the one of the received message",
+                )
+            },
+            Ok,
+        )
     }
 }
 

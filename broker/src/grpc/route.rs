@@ -53,7 +53,7 @@ pub(super) fn check_topic(name: &str) -> Outcome<()> {
         return refused(Code::IllegalTopic, error.to_string());
     }
     if topic::is_system(name) {
-        return refused(Code::IllegalTopic, format!("{name} is a topic of the broker"));
+        return refused(Code::IllegalTopic, format!("{name} is a system topic; use another name"));
     }
     Ok(())
 }
@@ -79,7 +79,10 @@ pub(super) async fn route(
         }));
     }
     if all.is_empty() {
-        return refused(Code::Forbidden, format!("{} has no queue that may be used", topic.name));
+        return refused(
+            Code::Forbidden,
+            format!("{} has no readable or writable queue; check its permission", topic.name),
+        );
     }
     Ok(all)
 }
@@ -116,7 +119,10 @@ pub(super) async fn assignment(
         }));
     }
     if all.is_empty() {
-        return refused(Code::Forbidden, format!("{} has no queue that may be read", topic.name));
+        return refused(
+            Code::Forbidden,
+            format!("{} has no readable queue; check its permission", topic.name),
+        );
     }
     Ok(all)
 }

@@ -33,7 +33,10 @@ pub(super) async fn send(
     }
     let topic = request.messages.first().and_then(topic_of).unwrap_or_default();
     if request.messages.iter().any(|message| topic_of(message) != Some(topic)) || topic.is_empty() {
-        return refused(Code::MessageCorrupted, "a send has messages, all of one topic");
+        return refused(
+            Code::MessageCorrupted,
+            "a send must have at least one message, and all must have the same topic",
+        );
     }
     check_topic(topic)?;
     let route = client.shared.cluster.route(topic).await?;
@@ -118,13 +121,18 @@ fn command_of<'r>(
     let Checked { properties, sys_flag, kind } = check(topic.name(), message, limits)?;
     let accepted = accepted_types(topic.message_type(), &config);
     if config.broker.check_message_type && !accepted.contains(&kind) {
-        let words = format!("the topic takes {accepted:?}, and this message is {kind:?}");
+        let words = format!(
+            "the topic accepts {accepted:?}, but the message type is {kind:?}; check the topic's attribute message.type"
+        );
         return refused(Code::MessagePropertyConflictWithType, words);
     }
     let system = message.system_properties.as_ref();
     let group = system.and_then(|system| system.message_group.as_deref());
     let Some((entry, queue_id)) = route.place(group, system.map_or("", |system| &system.message_id)) else {
-        return refused(Code::Forbidden, format!("{} has no queue that may be written", topic.name()));
+        return refused(
+            Code::Forbidden,
+            format!("{} has no writable queue; check its permission", topic.name()),
+        );
     };
     let header = SendMessageView {
         producer_group: topic.name(),
@@ -162,7 +170,7 @@ fn entry_of(
 ) -> Outcome<SendResultEntry> {
     let field = |name| answer.ext_fields.get(name);
     let Some(offset) = field("queueOffset").and_then(|offset| offset.parse().ok()) else {
-        return refused(Code::InternalServerError, "the message was stored at no offset");
+        return refused(Code::InternalServerError, "the broker's response has no queue offset");
     };
     let half = field("msgId")
         .filter(|_| kind == MessageType::Transaction)

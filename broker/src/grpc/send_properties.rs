@@ -50,7 +50,7 @@ pub(super) fn check(topic: &str, message: &Message, limits: Limits) -> Outcome<C
     if let Some(tag) = &system.tag {
         check_text("a tag", tag, Code::IllegalMessageTag)?;
         if tag.contains('|') {
-            return refused(Code::IllegalMessageTag, "a tag has no '|'");
+            return refused(Code::IllegalMessageTag, "a tag must not contain '|'");
         }
         add(names::TAGS, tag);
     }
@@ -82,7 +82,7 @@ pub(super) fn check(topic: &str, message: &Message, limits: Limits) -> Outcome<C
         if group.len() >= GROUP_BYTES {
             return refused(
                 Code::IllegalMessageGroup,
-                format!("a message group has less than {GROUP_BYTES} bytes"),
+                format!("a message group must be shorter than {GROUP_BYTES} bytes"),
             );
         }
         add(names::SHARDING_KEY, group);
@@ -104,7 +104,10 @@ pub(super) fn check(topic: &str, message: &Message, limits: Limits) -> Outcome<C
     if system.message_type == MessageType::Transaction as i32 {
         if let Some(recovery) = system.orphaned_transaction_recovery_duration {
             if recovery.ms() > RECOVERY_MAX_MS {
-                return refused(Code::BadRequest, "a transaction is checked within an hour");
+                return refused(
+                    Code::BadRequest,
+                    "orphaned_transaction_recovery_duration must not exceed one hour",
+                );
             }
             add(names::CHECK_IMMUNITY_TIME_IN_SECONDS, &(recovery.ms() / 1000).to_string());
         }
@@ -152,7 +155,7 @@ fn check_user_properties(message: &Message, system: &SystemProperties) -> Outcom
 /// Refuses a text that is blank or has control characters, which separate the stored properties.
 fn check_text(what: &str, text: &str, code: Code) -> Outcome<()> {
     if text.trim().is_empty() || has_control(text) {
-        return refused(code, format!("{what} is not blank, and has no control characters"));
+        return refused(code, format!("{what} must not be blank or contain control characters"));
     }
     Ok(())
 }

@@ -64,7 +64,10 @@ pub(super) async fn end(client: &Arc<GrpcClient>, request: EndTransactionRequest
     let topic = request.topic.as_ref().map_or("", |topic| &topic.name);
     check_topic(topic)?;
     let Some(mut id) = TransactionId::parse(&request.transaction_id) else {
-        return refused(Code::InvalidTransactionId, "this is no id of a transaction");
+        return refused(
+            Code::InvalidTransactionId,
+            "malformed transaction id; use the one of the send response",
+        );
     };
     if id.broker.is_none() {
         id.message_id = &request.message_id;
@@ -109,7 +112,10 @@ async fn end_at(client: &Arc<GrpcClient>, broker: &str, command: RemotingCommand
         return Err(status_of_answer(&answer));
     }
     if answer.ext_fields.contains(own_fields::WITHOUT_EFFECT) {
-        return refused(Code::InvalidTransactionId, "the transaction has ended in the other way");
+        return refused(
+            Code::InvalidTransactionId,
+            "the transaction has already ended with the opposite resolution",
+        );
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ async fn keep_announced(parts: &BrokerParts, forwarder: &Forwarder) {
             let header = RaftAnnounceReplicaRequestHeader { node, address, store };
             let request = RemotingCommand::request_with(RequestCode::RaftAnnounceReplica, &header);
             if let Some(answer) = forwarder.ask_leader(request).await {
-                tracing::debug!(code = answer.code, "told the leader where clients of this replica go");
+                tracing::debug!(code = answer.code, "announced this replica's client address to the leader");
             }
         }
         tokio::time::sleep(PERIOD).await;

@@ -55,7 +55,7 @@ async fn keep_sampling(parts: Arc<BrokerParts>, span: Span) {
 fn sample_rates(parts: &BrokerParts) {
     let figures = match parts.store.figures() {
         Ok(figures) => figures,
-        Err(error) => return tracing::debug!(%error, "no figures this second"),
+        Err(error) => return tracing::debug!(%error, "failed to sample statistics"),
     };
     let counts = Counts {
         put: figures.put_messages,

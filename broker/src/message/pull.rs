@@ -201,7 +201,7 @@ impl Puller {
                 }
                 Ok(Provenance::Lost(to)) => {
                     let (client, from) = (pull.reply.caller().address(), pull.offset);
-                    tracing::warn!(group, %client, topic, queue, from, to, "moving a consumer whose offset may be of lost messages");
+                    tracing::warn!(group, %client, topic, queue, from, to, "resetting a consumer's offset: it may refer to lost messages");
                     return self.answer_reset(pull, to);
                 }
                 Err(error) => return pull.reply.answer(Err(error.into())),

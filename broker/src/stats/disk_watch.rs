@@ -91,7 +91,7 @@ fn log_level(level: Level, used: f64, left: Option<Duration>, config: &Config) {
              refused.{left}"
         ),
         Level::Deleting if keys.clean_forcibly => tracing::error!(
-            "the disk is {used:.0} % full: the oldest messages are deleted before their time (fileReservedTime). Free disk space: above {refused} % messages are refused.{left}"
+            "the disk is {used:.0} % full: the oldest messages are deleted before they expire (fileReservedTime). Free disk space: above {refused} % messages are refused.{left}"
         ),
         Level::Deleting => {
             tracing::error!(

@@ -42,7 +42,7 @@ impl RegistrationBarrier {
     /// Registers, and returns when all answering name servers have answered.
     pub(crate) async fn register(&self) {
         if !self.register_within(REGISTERED_WITHIN).await {
-            tracing::debug!("a name server takes its time; going on");
+            tracing::debug!("registration at a name server is slow; continuing without it");
         }
     }
 

@@ -237,7 +237,7 @@ impl Transactions {
         let half = MessageView::parse(&record)?;
         let wrong = |what| Err(BrokerError::TransactionWrong { what });
         if half.topic != topic::TRANSACTION_HALF {
-            return wrong("no half message lies there");
+            return wrong("the message at this offset is not a half message");
         }
         if half.property(names::PRODUCER_GROUP) != Some(request.group.as_str()) {
             return wrong("The producer group wrong");
@@ -285,6 +285,8 @@ impl OpenTransactions for TransactionTable {
 
 /// The destination of a half message when it is committed.
 pub(super) fn destination<'a>(half: &MessageView<'a>) -> Result<(&'a str, u32), BrokerError> {
-    let wrong = |_| BrokerError::TransactionWrong { what: "the half message does not say where it belongs" };
+    let wrong = |_| BrokerError::TransactionWrong {
+        what: "the half message has no valid destination topic and queue",
+    };
     destination_of(half).map_err(wrong)
 }

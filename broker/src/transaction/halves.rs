@@ -152,7 +152,7 @@ impl Halves {
 
     /// Reads what `encode` wrote: the log's position, and the half messages.
     pub(super) fn decode(bytes: &[u8]) -> io::Result<(u64, Self)> {
-        let other = || io::Error::new(io::ErrorKind::InvalidData, "these bytes list no transactions");
+        let other = || io::Error::new(io::ErrorKind::InvalidData, "malformed list of transactions");
         let (head, mut rest) = bytes.split_first_chunk::<24>().ok_or_else(other)?;
         let long = |at: usize| head[at..].first_chunk().map_or(0, |long| u64::from_be_bytes(*long));
         if head[..8] != MAGIC {

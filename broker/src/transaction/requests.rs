@@ -152,7 +152,11 @@ async fn resume(service: Arc<TransactionRequests>, request: Request) -> Answer {
         topic::TRANSACTION_CHECK_MAX_TIME => {
             transactions.table.half_at(message.prepared_transaction_offset as u64)
         }
-        _ => return Err(BrokerError::TransactionWrong { what: "this is no message of an open transaction" }),
+        _ => {
+            return Err(BrokerError::TransactionWrong {
+                what: "the message is not the half message of an open transaction",
+            });
+        }
     };
     let Some(half) = half else {
         write_again(transactions, &message).await?;

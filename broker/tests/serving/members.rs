@@ -26,7 +26,7 @@ async fn peers_that_stand_in_the_file_later_join_and_say_that_they_are_no_member
     trio.peers = all;
     trio.start_again(1).await;
     let needs = trio.running(1).broker.needs_operator().expect("it is no member");
-    assert!(needs.contains("no member") && needs.contains("-i n1"), "{needs}");
+    assert!(needs.contains("not a member") && needs.contains("-i n1"), "{needs}");
     trio.stop_one(0).await;
     trio.start_again(0).await;
     trio.start_again(2).await;

@@ -39,7 +39,7 @@ pub enum AuthError {
     // Trireme's own
     #[error("too many failed attempts to sign in on this connection: try again in a moment")]
     HeldUp,
-    #[error("administration is open to this machine alone (localAdminOnly)")]
+    #[error("administration is allowed only from this machine (localAdminOnly)")]
     NotHere,
 
     // errors in an administrator's input

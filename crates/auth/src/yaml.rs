@@ -133,7 +133,7 @@ impl<'a> Reader<'a> {
                     members.push((name, self.node(event, depth + 1)?));
                 }
             }
-            _ => return Err(fault(line, "references are not read")),
+            _ => return Err(fault(line, "YAML anchors and aliases are not supported")),
         };
         Ok(Node { line, value })
     }

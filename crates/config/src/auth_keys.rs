@@ -108,7 +108,7 @@ impl AuthKeys {
             (
                 !self.is_closed() || !has_peers || !inner.trim().is_empty(),
                 "innerClientAuthenticationCredentials",
-                "not empty where clients have to sign in: slaves and replicas do too",
+                "credentials, because slaves and replicas must authenticate when authentication is on",
             ),
             (
                 !self.authorization_enabled || self.authentication_enabled,

@@ -179,7 +179,7 @@ impl Config {
         let is_lone_master = !self.raft.enabled && !self.is_slave();
         (is_lone_master && id > 0).then(|| {
             format!(
-                "brokerId={id} is ignored: without brokerRole=SLAVE this is a master of {name}, and takes the clients of any other one"
+                "brokerId={id} is ignored: without brokerRole=SLAVE this is a master of {name}, and replaces any other master of that name in the routes"
             )
         })
     }
@@ -219,12 +219,12 @@ fn check_promises<'a>(mut binding: Binding<'a>, config: &Config, changes: &Prope
     // RocketMQ's broker asks the address server only without namesrvAddr. Ours would register nowhere.
     let would_fetch = config.name_servers().is_empty()
         && changes.get(FETCHES).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
-    binding = binding.check(!would_fetch, FETCHES, true, "false, or namesrvAddr beside it");
+    binding = binding.check(!would_fetch, FETCHES, true, "false, unless namesrvAddr is set");
     for (key, harmless) in PROMISES {
         if let Some(value) = changes.get(key) {
             let value = value.trim();
             let is_harmless = harmless.iter().any(|harmless| value.eq_ignore_ascii_case(harmless));
-            binding = binding.check(is_harmless, key, value, "not served by this release: remove the key");
+            binding = binding.check(is_harmless, key, value, "not supported by this release: remove the key");
         }
     }
     binding
@@ -279,7 +279,7 @@ fn check<'a>(binding: Binding<'a>, config: &Config) -> Binding<'a> {
             !store.commit_log_dir.contains(','),
             "storePathCommitLog",
             &store.commit_log_dir,
-            "one directory: several, separated by commas, are not served",
+            "one directory: a comma-separated list is not supported",
         )
         .check(
             store.consume_queue_segment.0.is_multiple_of(20),
@@ -512,7 +512,7 @@ mod tests {
             ("timerRocksDBEnable", "true"),
         ] {
             let error = Config::parse(&Properties::from_iter([(key, value)])).expect_err(key).to_string();
-            assert!(error.contains(key) && error.contains("not served"), "{error}");
+            assert!(error.contains(key) && error.contains("not supported"), "{error}");
             Config::parse(&Properties::from_iter([(key, "")]))
                 .expect("RocketMQ writes empty values into its file");
         }

@@ -39,13 +39,13 @@ pub fn advice(config: &Config, place: Place) -> Option<String> {
         || ["127.", "localhost", "[::1]"].iter().any(|own| name_servers.contains(own));
     if identity.address.ip().is_loopback() && !is_alone {
         return Some(format!(
-            "clients are told {address}, which only works on this machine: set brokerIP1 to an address or a name that they reach"
+            "the advertised address {address} only works on this machine: set brokerIP1 to an address or a name that clients reach"
         ));
     }
     let is_guessed = config.broker.broker_ip1.trim().is_empty();
     (place == Place::Container && is_guessed).then(|| {
         format!(
-            "clients are told {address}, the address of this container, which only works in its own network: for clients elsewhere \
+            "the advertised address {address} is this container's, and only works in its own network: for clients elsewhere \
              set brokerIP1 to the address of the host, for instance with --set brokerIP1=10.0.0.7, and publish port {port} as {port}",
             port = identity.address.port()
         )

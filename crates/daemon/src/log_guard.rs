@@ -46,7 +46,7 @@ impl<M> Guarded<M> {
         }
         let mut line = line.into_owned();
         line.truncate(line.trim_ascii_end().len());
-        line.extend_from_slice(format!(" (left out before: {left_out} lines like this)\n").as_bytes());
+        line.extend_from_slice(format!(" ({left_out} similar lines suppressed)\n").as_bytes());
         Some(line.into())
     }
 }

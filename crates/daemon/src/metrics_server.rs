@@ -58,7 +58,7 @@ fn pages(registry: Registry) -> impl Fn(Asked<'_>) -> Page + Send + Sync + 'stat
 fn page(registry: &Registry) -> Page {
     match metrics::page(registry) {
         Ok(text) => Page::Text(prometheus_text::CONTENT_TYPE, text),
-        Err(_) => Page::Failed("a figure cannot be written\n"),
+        Err(_) => Page::Failed("failed to encode the metrics\n"),
     }
 }
 

@@ -143,14 +143,14 @@ async fn serve(stream: Stream, pages: &Pages) {
         .serve_connection(TokioIo::new(tokio::io::join(reader, writer)), service_fn(answer));
     match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%peer, %error, "a reader of a page was not answered"),
-        Err(_) => tracing::debug!(%peer, "a reader of a page was too slow"),
+        Ok(Err(error)) => tracing::debug!(%peer, %error, "failed to serve an HTTP request"),
+        Err(_) => tracing::debug!(%peer, "an HTTP client timed out"),
     }
 }
 
 async fn answer_to(request: &Request<Incoming>, pages: &Pages) -> Response<Full<Bytes>> {
     if request.method() != Method::GET {
-        return response(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "only GET is answered\n");
+        return response(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "only GET is allowed\n");
     }
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     match pages.answer(request.uri().path(), host).await {

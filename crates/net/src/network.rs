@@ -225,7 +225,7 @@ impl Listener {
                 };
                 match accepted {
                     Ok(stream) => return Ok(stream),
-                    Err(error) => tracing::debug!(%error, "a connection broke before it was taken"),
+                    Err(error) => tracing::debug!(%error, "a connection closed before it was accepted"),
                 }
             },
             Self::Memory(listener) => Ok(Stream::Memory(listener.accept().await)),

@@ -180,7 +180,7 @@ impl From<DiskError> for StoreError {
 pub(crate) fn unless_full(done: Result<(), StoreError>, what: &'static str) -> Result<(), StoreError> {
     match done {
         Err(error) if error.is_full() => {
-            tracing::debug!(%error, what, "the disk is full: this is done later");
+            tracing::debug!(%error, what, "the disk is full; operation postponed");
             Ok(())
         }
         done => done,

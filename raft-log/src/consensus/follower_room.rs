@@ -47,7 +47,7 @@ impl FollowerRoom {
                     Err(error) if error.is_full() => {
                         replica.background.found_no_room(known.saturating_sub(1));
                         tokio::time::sleep(REFUSAL_DELAY).await;
-                        return Err(CallError::Failed("the disk has no room for these entries".to_owned()));
+                        return Err(CallError::Failed("not enough disk space for these entries".to_owned()));
                     }
                     // Any other fault of the disk fails the append too.
                     _ => {}

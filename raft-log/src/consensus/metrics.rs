@@ -80,20 +80,16 @@ pub(crate) fn describe_change(before: &Status, after: &Status, me: u64) -> Optio
             Some(match before.leader {
                 Some(leader) if leader != me => {
                     format!(
-                        "node {leader} was not heard in time, or gives the lead away: this node asks for votes in term {term}"
+                        "leader node {leader} timed out or is transferring leadership; starting an election in term {term}"
                     )
                 }
-                _ => format!("there is no leader: this node asks for votes in term {term}"),
+                _ => format!("there is no leader; starting an election in term {term}"),
             })
         }
         Role::Candidate => None,
         Role::Follower | Role::Learner => match after.leader {
-            Some(leader) if led => {
-                Some(format!("this node does not lead any more: node {leader} was elected in term {term}"))
-            }
-            None if led => {
-                Some(format!("this node does not lead any more: another one asks for votes in term {term}"))
-            }
+            Some(leader) if led => Some(format!("leadership lost: node {leader} was elected in term {term}")),
+            None if led => Some(format!("leadership lost: another node started an election in term {term}")),
             Some(leader) if before.leader != after.leader || before.term != term => {
                 Some(format!("node {leader} leads the group in term {term}"))
             }
@@ -117,14 +113,11 @@ mod tests {
             (status(Role::Follower, 1, Some(2)), ""),
             (
                 status(Role::Candidate, 2, None),
-                "node 2 was not heard in time, or gives the lead away: this node asks for votes in term 2",
+                "leader node 2 timed out or is transferring leadership; starting an election in term 2",
             ),
             (status(Role::Leader, 2, Some(1)), "this node was elected and leads the group in term 2"),
             (status(Role::Leader, 2, Some(1)), ""),
-            (
-                status(Role::Follower, 3, Some(3)),
-                "this node does not lead any more: node 3 was elected in term 3",
-            ),
+            (status(Role::Follower, 3, Some(3)), "leadership lost: node 3 was elected in term 3"),
         ];
         let mut before = status(Role::Follower, 1, None);
         for (after, sentence) in steps {

@@ -317,9 +317,9 @@ impl RaftNetworkV2<Types> for PeerClient {
         let replica = &self.peer.replica;
         if replica.stalls.may_have_missed_leader(replica.runtime.now()) {
             tracing::debug!(
-                "this node was held up itself, and gives the leader time to be heard before it asks for votes"
+                "this node stalled; waiting for the leader's heartbeats before starting an election"
             );
-            return Err(network_error("this node was held up itself".to_owned()));
+            return Err(network_error("this node stalled".to_owned()));
         }
         if replica.holds_back_election() {
             return Err(network_error("the leader's lease was renewed".to_owned()));

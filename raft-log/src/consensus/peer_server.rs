@@ -317,7 +317,7 @@ fn check_term(replica: &Replica, vote: Vote) -> Result<(), CallError> {
 }
 
 fn impossible_term() -> CallError {
-    CallError::Failed("no election can have led to this term".to_owned())
+    CallError::Failed("the term is implausibly high".to_owned())
 }
 
 /// Answers a request for a vote, or a pre-vote.
@@ -398,7 +398,7 @@ async fn install(
             "not enough disk space for the leader's snapshot; it is installed when space is freed"
         );
         tokio::time::sleep(REFUSAL_DELAY).await;
-        return Err(CallError::Failed("the disk has no room for this snapshot".to_owned()));
+        return Err(CallError::Failed("not enough disk space for this snapshot".to_owned()));
     }
     let failed = |error: LogError| CallError::Failed(error.to_string());
     let is_known = snapshot.last.map_or(Ok(false), |last| replica.log.holds(last)).map_err(failed)?;

@@ -85,9 +85,9 @@ pub(crate) enum Refusal {
     Stranger,
     #[error("it is not node {asked}")]
     Node { asked: u64 },
-    #[error("its store is a new one: it must be removed from the group and added again")]
+    #[error("its store was replaced: it must be removed from the group and added again")]
     StoreReplaced,
-    #[error("the caller's store is a new one: it must be removed from the group and added again")]
+    #[error("the caller's store was replaced: it must be removed from the group and added again")]
     CallerReplaced,
     #[error("the group does not know the caller's store yet: it was absent when the group was formed")]
     CallerUnknown,

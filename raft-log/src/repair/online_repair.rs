@@ -53,7 +53,7 @@ impl OnlineRepair {
             return Ok(false);
         }
         if lost.iter().any(|part| part.start < end && part.end.min(end) > replica.applied.position()) {
-            return Err(GroupError::Refused("what cannot be read is not committed yet".to_owned()));
+            return Err(GroupError::Refused("the unreadable entries are not committed yet".to_owned()));
         }
         self.replace(replica, &Lost::Parts(lost, end)).await.map(|()| true)
     }

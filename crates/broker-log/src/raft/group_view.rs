@@ -155,18 +155,18 @@ impl RaftReplica {
 pub(super) fn advice(outcast: Outcast, node: &str) -> String {
     match outcast {
         Outcast::StoreReplaced => format!(
-            "this replica takes no part in its group: its disk is new, and the group waits for the old one. If the old disk is \
+            "this replica cannot join its group: its disk is new, and the group waits for the old one. If the old disk is \
              lost, run mqadmin removeReplica -b <a living replica> -i {node}, then mqadmin addReplica -b <the same> -i {node} -a <its \
              Raft address>"
         ),
         Outcast::HoldsRecords => {
-            "this replica takes no part in its group: the group was formed without it, and it holds messages of its own. To begin \
+            "this replica cannot join its group: the group was formed without it, and it holds messages of its own. To begin \
              the group with these messages, stop all replicas, empty the stores of the others, and start this one first. To give \
              them up, empty its own store, so that it gets the group's"
                 .to_owned()
         }
         Outcast::NotAMember => format!(
-            "this replica is no member of its group, which keeps no messages here: add {node} to dLegerPeers in the files of \
+            "this replica is not a member of its group, and receives no messages: add {node} to dLegerPeers in the files of \
              the members and restart them, or run mqadmin addReplica -b <a member> -i {node} -a <its Raft address>"
         ),
     }

@@ -50,7 +50,7 @@ impl RaftReplica {
             self.finish(left.min(FINISHED_WITHIN)).await;
             outcome = self.log.transfer_leader(target, left.min(TAKEN_WITHIN)).await;
             if let Err(error) = &outcome {
-                tracing::debug!(target, %error, "not taken; asking again");
+                tracing::debug!(target, %error, "leadership transfer was not accepted; retrying");
             }
         }
     }
@@ -69,7 +69,7 @@ impl RaftReplica {
             }
         };
         if tokio::time::timeout(within, done).await.is_err() {
-            tracing::debug!("giving the lead away although something is still under way");
+            tracing::debug!("transferring leadership with requests still in flight");
         }
     }
 }
@@ -78,7 +78,7 @@ impl RaftReplica {
 fn check_target(status: &Status, to: u64) -> Result<(), GroupError> {
     let refused = |why: &str| Err(GroupError::Refused(format!("n{to} {why}")));
     match status.peers.iter().find(|peer| peer.node == to && peer.is_voter) {
-        None => refused("is no voter of this group"),
+        None => refused("is not a voter of this group"),
         Some(peer) if peer.matched.unwrap_or(0) + BEHIND_MAX < status.last.unwrap_or(0) => {
             refused("is too far behind to lead")
         }

@@ -96,7 +96,7 @@ impl RaftReplica {
             Role::Leader | Role::Candidate => Some("has no leader yet"),
             Role::Follower if status.leader.is_none() => Some("has no leader yet"),
             Role::Follower if self.log.is_near_leader() => None,
-            Role::Follower => Some("still copies what its leader has"),
+            Role::Follower => Some("is still catching up with its leader"),
         }
     }
 
@@ -116,8 +116,8 @@ impl RaftReplica {
             None => format!("{} bytes in all", status.last_position - status.first_position),
         };
         Err(OperationError::Raft(format!(
-            "n{number} is a member and has no vote yet: it copies the log, {copied}. It gets its vote when it has them; mqadmin \
-             raftStatus shows how far it is"
+            "n{number} is a member and has no vote yet: it copies the log, {copied}. It votes when it has caught up; mqadmin \
+             raftStatus shows its progress"
         )))
     }
 

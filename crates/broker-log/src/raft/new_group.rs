@@ -23,7 +23,7 @@ pub fn begin_new_group(
     legacy_format: &dyn LegacyState,
 ) -> Result<u64, OperationError> {
     if !config.raft.enabled {
-        let text = "this is no replica of a Raft group: enableDLegerCommitLog is false";
+        let text = "this broker is not a replica of a Raft group: enableDLegerCommitLog is false";
         return Err(OperationError::Raft(text.to_owned()));
     }
     let failed = |error| OperationError::Disk(Arc::new(error));

@@ -67,7 +67,7 @@ impl<'a> Section<'a> {
         let content: String = content.flat_map(str::chars).filter(|letter| !letter.is_whitespace()).collect();
         BASE64
             .decode(content.as_bytes())
-            .map_err(|error| format!("what stands between its marks is not base64: {error}"))
+            .map_err(|error| format!("the text between BEGIN and END is not base64: {error}"))
     }
 }
 

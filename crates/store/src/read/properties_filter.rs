@@ -77,7 +77,7 @@ impl StoreState {
         for offset in words.map(|word| word * WORD_MESSAGES) {
             if let Err(error) = self.ask_about_word(queue, offset, &mut scan) {
                 // A consumer that reads these messages runs the filter again, and gets the error.
-                tracing::debug!(%error, topic = %queue.topic(), offset, "no filter could look at new messages");
+                tracing::debug!(%error, topic = %queue.topic(), offset, "failed to evaluate filters on new messages");
             }
         }
     }

@@ -168,7 +168,7 @@ impl StoreState {
                 files,
                 early,
                 start,
-                "the disk is full: the oldest messages are deleted before their time (fileReservedTime)"
+                "the disk is full: the oldest messages are deleted before they expire (fileReservedTime)"
             );
         } else {
             tracing::info!(files, start, "retention deleted expired segments");

@@ -233,7 +233,7 @@ impl StateSync {
         if end.is_none() {
             tracing::debug!(
                 master,
-                "the master does not say where its log ends: its tables are believed at once"
+                "the master does not report its max offset; applying its tables without waiting for the log"
             );
         }
         end.unwrap_or(0)

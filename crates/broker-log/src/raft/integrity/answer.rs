@@ -47,7 +47,9 @@ pub(super) async fn ask_point(log: &RaftLog, leader: u64) -> Result<(), AskError
 /// Asks a voter for its state, and the index of the last entry in it.
 pub(super) async fn ask_state(log: &RaftLog, node: u64) -> Option<(u64, Vec<u8>)> {
     let answer = ask(log, node, &Question::State).await;
-    let mut state = answer.inspect_err(|error| tracing::debug!(node, %error, "no state from there")).ok()?;
+    let mut state = answer
+        .inspect_err(|error| tracing::debug!(node, %error, "failed to fetch the state from this replica"))
+        .ok()?;
     let index = u64::from_be_bytes(*state.first_chunk()?);
     state.drain(..size_of::<u64>());
     Some((index, state))

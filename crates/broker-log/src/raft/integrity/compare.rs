@@ -45,7 +45,7 @@ async fn keep_proposing_points(replica: Arc<RaftReplica>) {
         let _ = tokio::time::timeout(PERIOD, replica.applier.integrity.point_wanted.notified()).await;
         if replica.log.status().borrow().ready {
             if let Err(error) = change(&*replica, &[replica.own_announcement()]).await {
-                tracing::debug!(%error, "the replicas do not compare their digests now");
+                tracing::debug!(%error, "failed to start a comparison of digests");
             }
             tokio::time::sleep(AGAIN_AFTER).await;
         }
@@ -146,7 +146,7 @@ async fn compare(replica: &RaftReplica, point: &Arc<Point>) {
             integrity.pass(point, &own, verdict == Verdict::Agrees, replica.runtime.unix_ms());
         }
         Some(Verdict::Differs { .. } | Verdict::Outranked { .. }) | None => {
-            tracing::debug!(index, "the digests decide nothing")
+            tracing::debug!(index, "the comparison of digests is inconclusive")
         }
     }
 }
