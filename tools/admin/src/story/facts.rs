@@ -9,9 +9,9 @@ use protocol::tags::TagExpression;
 use protocol::{ResponseCode, properties, topic};
 use serde::Deserialize;
 
-use super::Consumers;
 use super::copies::{Brokers, age, concurrently};
 use super::origin::{Origin, destination, topic_of};
+use super::{Consumers, Record};
 use crate::error::AdminError;
 use crate::messages::Found;
 use crate::{groups, text};
@@ -87,6 +87,8 @@ pub(super) struct FollowUp {
     pub(super) copy: Found,
     /// The due time of a retry that waits.
     pub(super) due_ms: Option<i64>,
+    /// This copy, and the group's dead letters before it.
+    pub(super) records: Vec<Record>,
 }
 
 impl GroupFacts {
@@ -177,9 +179,13 @@ impl GroupFacts {
                 && !origin.duplicates.iter().any(|id| Some(id.as_str()) == named)
                 && (copy.broker != subject.broker || message.physical_offset > first.physical_offset)
         };
-        let Some(copy) = copies.into_iter().filter(follows).max_by_key(age) else { return Ok(None) };
+        copies.retain(follows);
+        copies.sort_by_key(age);
+        let Some(copy) = copies.pop() else { return Ok(None) };
+        let dead_letters = copies.iter().filter(|copy| topic::is_dlq(&copy.message.topic));
+        let records = dead_letters.chain([&copy]).map(Record::of).collect();
         let due_ms = if copy.message.topic == topic::SCHEDULE { brokers.due_ms(&copy).await } else { None };
-        Ok(Some(FollowUp { copy, due_ms }))
+        Ok(Some(FollowUp { copy, due_ms, records }))
     }
 
     pub(super) fn is_broadcasting(&self) -> bool {

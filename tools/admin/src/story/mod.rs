@@ -190,7 +190,7 @@ async fn subjects<'a>(
     Ok(subjects)
 }
 
-/// The state in each group, and each group's last retry or dead letter.
+/// The state in each group, and the records of each group's dead letters and last retry.
 async fn judge_all(
     brokers: &Brokers<'_>,
     origin: &Origin,
@@ -202,15 +202,15 @@ async fn judge_all(
     let judged = concurrently(subjects.iter().zip(facts), |((group, subject), facts)| {
         let scheduled = &scheduled;
         async move {
-            let unknown = |error: &AdminError| (verdict::unknown(group, error), None);
+            let unknown = |error: &AdminError| (verdict::unknown(group, error), Vec::new());
             let (facts, scheduled) = match (&facts, scheduled) {
                 (Ok(facts), Ok(scheduled)) => (facts, scheduled),
                 (Err(error), _) | (_, Err(error)) => return unknown(error),
             };
             match facts.follow_up(brokers, origin, subject, scheduled).await {
                 Ok(follow_up) => {
-                    let record = follow_up.as_ref().map(|follow_up| Record::of(&follow_up.copy));
-                    (verdict::judge(subject, facts, follow_up.as_ref(), &origin.gaps), record)
+                    let story = verdict::judge(subject, facts, follow_up.as_ref(), &origin.gaps);
+                    (story, follow_up.map(|follow_up| follow_up.records).unwrap_or_default())
                 }
                 Err(error) => unknown(&error),
             }

@@ -103,7 +103,8 @@ impl Case<'_> {
             (Some(_), None) => (
                 State::Unknown,
                 None,
-                "its queue is not among the topic's read queues; check readQueueNums".to_owned(),
+                "the broker reports no offset for its queue; check readQueueNums and the subscription"
+                    .to_owned(),
             ),
         }
     }
@@ -340,7 +341,7 @@ mod tests {
     #[test]
     fn a_retry_is_consumed_when_the_offset_in_the_retry_topic_is_past_it() {
         let copy = found(MessageExt { topic: "%RETRY%G".to_owned(), reconsume_times: 2, ..message() });
-        let follow_up = FollowUp { copy, due_ms: None };
+        let follow_up = FollowUp { copy, due_ms: None, records: Vec::new() };
         for (consumer_offset, expected) in [(0, State::Retrying), (1, State::Consumed)] {
             let mut facts = group("*", 1, 1);
             let offsets = OffsetWrapper { consumer_offset, ..OffsetWrapper::default() };

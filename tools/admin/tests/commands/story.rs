@@ -262,6 +262,8 @@ async fn each_push_group_has_its_own_state_and_a_poison_message_is_not_consumed(
     is_fixed.store(true, SeqCst);
     cluster.redeliver(&sent, "dead").await.unwrap();
     cluster.reaches(&sent, "dead", State::Consumed, None).await;
+    let story = cluster.story(&sent).await.to_string();
+    assert!(story.contains("dead letter of dead") && story.contains("redelivery for dead"), "{story}");
     assert_eq!(*received.lock().unwrap(), ["T"], "no other group gets it");
     cluster.redeliver(&sent, "good").await.unwrap();
     until(async || (*received.lock().unwrap() == ["T", "T"]).then_some(()).ok_or("not redelivered")).await;
