@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use admin::session::Session;
 use auth::Credentials;
-use client::{Client, ClientTls, Message, Producer, ProducerConfig, SendResult};
+use client::{Client, ClientTls, Message, MessageQueue, Producer, ProducerConfig, SendResult};
 use futures_util::{StreamExt, stream};
 use tokio::sync::OnceCell;
 
@@ -55,8 +55,12 @@ impl Console {
         })
     }
 
-    /// Sends a message.
-    pub async fn send(&self, message: Message) -> Result<SendResult, ConsoleError> {
+    /// Sends a message, to this queue if one is named.
+    pub async fn send(
+        &self,
+        message: Message,
+        queue: Option<&MessageQueue>,
+    ) -> Result<SendResult, ConsoleError> {
         let (_, producer) = self
             .sender
             .get_or_try_init(async || {
@@ -65,7 +69,10 @@ impl Console {
                 Ok::<_, ConsoleError>((client, producer))
             })
             .await?;
-        Ok(producer.send(message).await?)
+        Ok(match queue {
+            Some(queue) => producer.send_to(message, queue).await?,
+            None => producer.send(message).await?,
+        })
     }
 
     /// Closes the connections.

@@ -75,6 +75,18 @@ pub(crate) enum ConsoleError {
         /// Its name.
         name: String,
     },
+    /// A message that a page sends is invalid.
+    #[error("cannot send the message: {reason}")]
+    Message {
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// The messages with one key do not fit into one response.
+    #[error("the messages with this key have more than {bytes_max} bytes: download them one by one")]
+    DownloadTooLarge {
+        /// The limit.
+        bytes_max: usize,
+    },
     /// The body is too long, no JSON, or lacks something.
     #[error("malformed request: {0}")]
     Body(String),
@@ -151,6 +163,8 @@ impl ConsoleError {
     /// The status of the answer.
     pub fn status(&self) -> StatusCode {
         match self {
+            Self::Admin(AdminError::Redelivery { .. }) => StatusCode::CONFLICT,
+            Self::Message { .. } | Self::DownloadTooLarge { .. } => StatusCode::BAD_REQUEST,
             Self::Admin(_) | Self::Client(_) | Self::NoBroker | Self::Incomplete { .. } => {
                 StatusCode::BAD_GATEWAY
             }

@@ -44,7 +44,7 @@ export function form({ title, text, fields = [], label = "Save", danger = false,
   dialog.showModal();
 }
 
-function field({ name, label, value = "", kind = "text", options, hint, required }) {
+function field({ name, label, value = "", kind = "text", options, hint, required, rows = 8 }) {
   // Browsers ignore "off" for a password, and would fill in the one of the console's own sign-in.
   const shared = { name, required, autocomplete: kind === "password" ? "new-password" : "off", spellcheck: "false" };
   if (kind === "checks") {
@@ -56,7 +56,7 @@ function field({ name, label, value = "", kind = "text", options, hint, required
   }
   const input = options
     ? h("select", shared, options.map(([key, text]) => h("option", { value: key, selected: key === value }, text)))
-    : kind === "body" ? h("textarea", { ...shared, rows: 8 }, value)
+    : kind === "body" ? h("textarea", { ...shared, rows }, value)
       : h("input", { ...shared, type: kind, value, min: kind === "number" ? 0 : undefined });
   return h("label", {}, label, input, hint && h("small", {}, hint));
 }

@@ -11,6 +11,7 @@ import { span } from "./text.js";
 import configuration from "./pages/configuration.js";
 import consumers from "./pages/consumers.js";
 import deadLetters from "./pages/dead_letters.js";
+import delayed from "./pages/delayed.js";
 import group from "./pages/group.js";
 import groups from "./pages/groups.js";
 import message from "./pages/message.js";
@@ -23,7 +24,7 @@ import topics from "./pages/topics.js";
 import user from "./pages/user.js";
 import users from "./pages/users.js";
 
-const PAGES = { "": overview, topics, topic, groups, group, reset, messages, message, "dead-letters": deadLetters, configuration, consumers, producers, users, user };
+const PAGES = { "": overview, topics, topic, groups, group, reset, messages, message, delayed, "dead-letters": deadLetters, configuration, consumers, producers, users, user };
 
 /** Address, key after `g`, name, and the pages that belong to it. */
 const PLACES = [
@@ -33,6 +34,7 @@ const PLACES = [
   ["consumers", "n", "Consumers", []],
   ["producers", "p", "Producers", []],
   ["messages", "m", "Messages", ["message"]],
+  ["delayed", "l", "Delayed", []],
   ["dead-letters", "d", "Dead letters", []],
   ["users", "u", "Users", ["user"]],
   ["configuration", "s", "Configuration", []],

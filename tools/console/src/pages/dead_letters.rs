@@ -1,16 +1,12 @@
 //! Dead letters: the groups that have some, and sending them to their group once more.
-//!
-//! A message goes into the group's retry topic, so that no other group gets it a second time; its own topic is kept in a
-//! property, from which consumers restore it. Source: RocketMQ 5.3.3 `DefaultMQPushConsumerImpl.sendMessageBack`.
 
 use std::sync::Arc;
 
+use admin::messages::Found;
 use admin::offsets::{self, PullStatus};
-use admin::topics;
-use client::Message;
+use admin::{AdminError, topics};
 use protocol::body::{MessageQueue, TopicConfig};
-use protocol::message::MessageExt;
-use protocol::{properties, topic};
+use protocol::topic;
 use serde::{Deserialize, Serialize};
 
 use crate::answers::{Late, is_silence};
@@ -19,7 +15,7 @@ use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::directory::Known;
 use crate::pages::topics::{contains, stats_of};
-use crate::pages::{Rows, messages, part_of};
+use crate::pages::{Rows, messages, part_of, sending};
 
 /// Messages that one request sends again. To send all, a page repeats the request, and can show the progress.
 const SENT_MAX: i64 = 200;
@@ -77,9 +73,13 @@ pub(super) struct Cursor {
     offset: i64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Done {
     sent: usize,
+    /// The messages that would not have arrived.
+    refused: usize,
+    /// The reason for the last of these, or why those that were sent may not arrive.
+    warning: Option<String>,
     /// Where the next request continues; `None` when all are sent.
     next: Option<Cursor>,
 }
@@ -88,11 +88,9 @@ pub(super) async fn send_again(console: &Arc<Console>, order: Order) -> Result<D
     let name = topic::dlq_topic(&order.group);
     if let Some(place) = &order.place {
         let _place = console.readers.place().await;
-        let found = messages::by_id(console, &name, place, None).await?;
-        let (_, message) =
-            found.ok_or_else(|| ConsoleError::Unknown { what: "message", name: place.clone() })?;
-        console.send(copy(&order.group, &message)).await?;
-        return Ok(Done { sent: 1, next: None });
+        let found = messages::need(console, &name, place, None).await?;
+        let warning = sending::redeliver_found(console, &found, &order.group).await?;
+        return Ok(Done { sent: 1, warning, ..Done::default() });
     }
     let masters = console.directory.masters(&console.session).await?;
     let mut queues = Vec::new();
@@ -126,56 +124,46 @@ pub(super) async fn send_again(console: &Arc<Console>, order: Order) -> Result<D
         if from >= offset.max_offset {
             continue;
         }
-        let (to, mut at, mut sent) = (offset.max_offset.min(from + SENT_MAX), from, 0);
+        let (to, mut at, mut done) = (offset.max_offset.min(from + SENT_MAX), from, Done::default());
         while at < to {
-            match send_one_again(console, &order.group, &address, &queue, at).await {
-                Ok((count, next)) => (sent, at) = (sent + count, next.unwrap_or(to)),
-                Err(error) if sent == 0 => return Err(error),
+            match send_one_again(console, &order.group, (&address, &queue), at, &mut done).await {
+                Ok(next) => at = next.unwrap_or(to),
+                Err(error) if at == from => return Err(error),
                 // The next request begins here and returns the error, so that no message is sent twice.
                 Err(_) => break,
             }
         }
         let next = Cursor { broker: queue.broker_name, queue: queue.queue_id, offset: at };
-        return Ok(Done { sent, next: Some(next) });
+        return Ok(Done { next: Some(next), ..done });
     }
-    Ok(Done { sent: 0, next: None })
+    Ok(Done::default())
 }
 
-/// Sends the message at an offset again, if there is one. Returns how many were sent, and the next offset; `None` at the end.
+/// Redelivers the dead letter at an offset, if there is one. Returns the next offset; `None` at the end.
 async fn send_one_again(
     console: &Console,
     group: &str,
-    address: &str,
-    queue: &MessageQueue,
+    (address, queue): (&str, &MessageQueue),
     offset: i64,
-) -> Result<(usize, Option<i64>), ConsoleError> {
+    done: &mut Done,
+) -> Result<Option<i64>, ConsoleError> {
     // One at a time: messages may be large.
     let _place = console.readers.place().await;
     let pulled = offsets::pull(&console.session, address, queue, "*", offset, 1).await?;
-    for message in &pulled.messages {
-        console.send(copy(group, message)).await?;
+    for message in pulled.messages {
+        let found = Found { broker: queue.broker_name.clone(), address: address.to_owned(), message };
+        match sending::redeliver_found(console, &found, group).await {
+            Ok(warning) => {
+                (done.sent, done.warning) = (done.sent + 1, warning.or_else(|| done.warning.take()))
+            }
+            // The refusal of one message must not keep the others from their group.
+            Err(ConsoleError::Admin(refusal @ AdminError::Redelivery { .. })) => {
+                (done.refused, done.warning) = (done.refused + 1, Some(refusal.to_string()));
+            }
+            Err(error) => return Err(error),
+        }
     }
     // Ends a loop of pulls at a broker whose next offset does not grow.
     let is_end = matches!(pulled.status, PullStatus::NoNewMessage | PullStatus::OffsetIllegal);
-    Ok((pulled.messages.len(), (!is_end && pulled.next > offset).then_some(pulled.next)))
-}
-
-/// The message for the group's retry topic: a new one with the same body, tag, keys and application's properties.
-fn copy(group: &str, message: &MessageExt) -> Message {
-    let mut copy = Message::new(topic::retry_topic(group), message.body.clone());
-    copy.flag = message.flag;
-    let is_kept = |name: &str| {
-        [properties::TAGS, properties::KEYS].contains(&name) || !properties::SYSTEM_NAMES.contains(&name)
-    };
-    for (name, value) in message.properties.iter().filter(|(name, _)| is_kept(name)) {
-        copy.properties.set(name, value);
-    }
-    let known =
-        |names: [&str; 2]| names.into_iter().find_map(|name| message.properties.get(name)).map(str::to_owned);
-    if let Some(origin) = known([properties::RETRY_TOPIC, properties::DLQ_ORIGIN_TOPIC]) {
-        copy.properties.set(properties::RETRY_TOPIC, origin);
-    }
-    let id = known([properties::ORIGIN_MESSAGE_ID, properties::DLQ_ORIGIN_MESSAGE_ID]);
-    copy.properties.set(properties::ORIGIN_MESSAGE_ID, id.unwrap_or_else(|| message.message_id()));
-    copy
+    Ok((!is_end && pulled.next > offset).then_some(pulled.next))
 }

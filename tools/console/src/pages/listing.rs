@@ -1,25 +1,26 @@
-//! Lines of many messages: the latest of a topic, the first from a time on, or those with a key.
+//! Pages of messages: the latest of a topic, the first from a time on, or those with a key.
 //!
 //! Always true: the memory for a list does not depend on the size of the messages, because only a line of each is kept. The whole console
 //! holds at most [`ANSWERS_MAX`] answers with messages at a time, each with one decompressed body beside it. Both have at most 16 MiB, so
-//! that lists take at most 128 MiB.
+//! that lists take at most 128 MiB. Pages that follow each other's cursors show every message once.
 
-use std::sync::Arc;
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::time::Duration;
 
 use admin::messages::query_each;
-use admin::offsets::{self, PullStatus};
 use admin::{AdminError, session};
-use parking_lot::Mutex;
-use protocol::body::{MessageQueue, TopicRouteData};
 use protocol::header::QueryMessageRequestHeader;
 use protocol::message::MessageExt;
 use serde::Serialize;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
 use crate::answers::{Late, is_silence};
 use crate::console::{Console, ask_all};
 use crate::error::ConsoleError;
-use crate::pages::message_view::Line;
+use crate::pages::message_view::{ContentFilter, Line};
+use crate::pages::ranges::{self, Bounds, QueueRange};
 
 /// Answers with messages that the whole console holds at a time.
 const ANSWERS_MAX: usize = 4;
@@ -27,6 +28,10 @@ const ANSWERS_MAX: usize = 4;
 const LINES_MAX: usize = 64;
 /// Messages that one pull asks for. Source: RocketMQ `pullBatchMaxMessageCount` takes no more.
 const PULLED_MAX: i64 = 32;
+/// Messages that one request compares with a filter.
+const SCANNED_MAX: usize = 10_000;
+/// The time after which a request returns what it has found.
+pub(super) const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The permits for answers that hold messages.
 #[derive(Debug)]
@@ -46,205 +51,168 @@ impl Readers {
 }
 
 /// What was found.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Listing {
     pub rows: Vec<Line>,
     /// The brokers that did not answer.
     late: Late,
+    /// The cursor of the next page, if there is one.
+    next: Option<String>,
+    /// The cursor after the newest messages, from which a live tail continues.
+    head: String,
+    /// The messages that were compared with the filter.
+    scanned: usize,
+    /// The messages that are left for later pages.
+    remaining: i64,
 }
 
 impl Listing {
     /// A list with the answers of all brokers.
     pub fn whole(rows: Vec<Line>) -> Self {
-        Self { rows, late: Late::default() }
+        Self { rows, ..Self::default() }
     }
 }
 
 /// Which messages come first.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Order {
+pub(super) enum Order {
     Latest,
     Earliest,
 }
 
-/// The first lines in an order, of any number of messages.
-#[derive(Debug)]
-struct Window {
-    order: Order,
-    lines: Vec<Line>,
+/// The brokers that did not answer a request for a list.
+#[derive(Default)]
+struct Silences {
+    late: Late,
+    last: Option<AdminError>,
 }
 
-impl Window {
-    fn new(order: Order) -> Self {
-        Self { order, lines: Vec::new() }
-    }
-
-    fn add(&mut self, line: Line) {
-        let order = self.order;
-        let is_before = |one: &Line| match order {
-            Order::Latest => one.stored >= line.stored,
-            Order::Earliest => one.stored <= line.stored,
-        };
-        let place = self.lines.partition_point(is_before);
-        self.lines.insert(place, line);
-        self.lines.truncate(LINES_MAX);
-    }
-
-    /// Whether a message of this time would be among the lines.
-    fn takes(&self, stored: i64) -> bool {
-        let Some(last) = self.lines.get(LINES_MAX - 1) else { return true };
-        match self.order {
-            Order::Latest => stored > last.stored,
-            Order::Earliest => stored < last.stored,
-        }
-    }
-}
-
-/// A list, or the error of a broker if the list is empty.
-fn listing(
-    lines: Vec<Line>,
-    outcomes: Vec<(String, Result<(), AdminError>)>,
-    mut late: Late,
-) -> Result<Listing, ConsoleError> {
-    let mut silence = None;
-    for (broker, outcome) in outcomes {
+impl Silences {
+    /// The value of an outcome; `None` if its broker is silent, and an error if it has refused.
+    fn pass<T>(&mut self, broker: &str, outcome: Result<T, AdminError>) -> Result<Option<T>, AdminError> {
         match outcome {
-            Ok(()) => {}
             Err(error) if is_silence(&error) => {
-                late.note(&broker, 0);
-                silence = Some(error);
+                self.late.note(broker, 0);
+                self.last = Some(error);
+                Ok(None)
             }
-            Err(error) => return Err(error.into()),
+            outcome => outcome.map(Some),
         }
     }
-    match silence {
-        Some(error) if lines.is_empty() => Err(error.into()),
-        _ => Ok(Listing { rows: lines, late }),
+
+    /// The list, or the error of a silent broker if no message was read.
+    fn finish(self, listing: Listing) -> Result<Listing, ConsoleError> {
+        match self.last {
+            Some(error) if listing.scanned == 0 => Err(error.into()),
+            _ => Ok(Listing { late: self.late, ..listing }),
+        }
     }
 }
 
-/// The route of a topic, from a name server or from the last answer of one.
-async fn route(console: &Console, topic: &str, late: &mut Late) -> Result<Arc<TopicRouteData>, AdminError> {
-    let asked = Some(console.session.route(topic));
-    console.answers.routes.ask("The name server", topic, asked, late).await
+/// One queue in the merge of all queues by store time.
+struct QueueReader {
+    /// Its offsets are those that are not pulled yet.
+    range: QueueRange,
+    /// Messages that are pulled and not taken: store time, offset, and the line of one that passes the filter.
+    pulled: VecDeque<(i64, i64, Option<Line>)>,
+    /// The number of messages in the next pull. It grows, because most queues add few messages to a page.
+    step: i64,
 }
 
-/// The messages of a topic that were stored first from `time` on, or the latest.
+impl QueueReader {
+    /// Pulls until it has a message, or the range is empty.
+    async fn fill(
+        &mut self,
+        console: &Console,
+        order: Order,
+        filter: &ContentFilter,
+    ) -> Result<(), AdminError> {
+        while self.pulled.is_empty() && !self.range.offsets.is_empty() {
+            let (start, end) = (self.range.offsets.start, self.range.offsets.end);
+            let (from, to) = match order {
+                Order::Latest => (start.max(end - self.step), end),
+                Order::Earliest => (start, end.min(start + self.step)),
+            };
+            let (mut next, mut pulled) = (from, Vec::new());
+            while next < to {
+                let add = |message: &MessageExt| {
+                    let line =
+                        filter.matches(message).then(|| Line::new(&self.range.queue.broker_name, message));
+                    pulled.push((message.store_timestamp, message.queue_offset.cast_signed(), line));
+                };
+                next = self.range.pull(console, next..to, add).await?;
+            }
+            if order == Order::Latest {
+                pulled.reverse();
+            }
+            self.range.offsets = if order == Order::Latest { start..from } else { to..end };
+            (self.pulled, self.step) = (pulled.into(), (self.step * 2).min(PULLED_MAX));
+        }
+        Ok(())
+    }
+
+    /// The offset at which the next page continues, and the number of messages from there on.
+    fn rest(&self, order: Order) -> (i64, i64) {
+        let (offsets, first) = (&self.range.offsets, self.pulled.front().map(|(_, offset, _)| *offset));
+        let position = match order {
+            Order::Latest => first.map_or(offsets.end, |offset| offset + 1),
+            Order::Earliest => first.unwrap_or(offsets.start),
+        };
+        (position, offsets.end - offsets.start + self.pulled.len() as i64)
+    }
+}
+
+/// The first messages of a topic within `bounds` that pass a filter.
 pub(super) async fn of_queues(
     console: &Console,
     topic: &str,
-    time: Option<i64>,
+    (order, bounds): (Order, &Bounds),
+    filter: &ContentFilter,
 ) -> Result<Listing, ConsoleError> {
-    let mut late = Late::default();
-    let route = route(console, topic, &mut late).await?;
-    let addresses = session::reachable(&route);
-    let queues = offsets::readable_queues(topic, &route);
-    let asked =
-        queues.into_iter().filter_map(|queue| Some((addresses.get(&queue.broker_name)?.clone(), queue)));
-    let window = Mutex::new(Window::new(if time.is_some() { Order::Earliest } else { Order::Latest }));
-    // A page waits for a silent broker once, not for each of its queues.
-    let silent = Mutex::new(Vec::<String>::new());
-    let read = |(address, queue): (String, MessageQueue)| {
-        let (window, silent) = (&window, &silent);
-        async move {
-            let broker = queue.broker_name.clone();
-            if silent.lock().contains(&broker) {
-                return (broker, Ok(()));
-            }
-            let outcome = match time {
-                Some(time) => read_from(console, &address, &queue, time, window).await,
-                None => read_back(console, &address, &queue, window).await,
-            };
-            if outcome.as_ref().is_err_and(is_silence) {
-                silent.lock().push(broker.clone());
-            }
-            (broker, outcome)
+    let (mut silences, mut head, mut readers) = (Silences::default(), bounds.from.clone(), Vec::new());
+    for (broker, range) in ranges::of_topic(console, topic, bounds, &mut silences.late).await? {
+        if let Some(range) = silences.pass(&broker, range)? {
+            head.set(&range.queue, range.offsets.end);
+            readers.push(QueueReader { range, pulled: VecDeque::new(), step: 1 });
         }
-    };
-    let outcomes = ask_all(asked, read).await;
-    listing(window.into_inner().lines, outcomes, late)
-}
-
-/// Reads a queue backwards, in growing steps, for as long as its messages are among the latest of all.
-async fn read_back(
-    console: &Console,
-    address: &str,
-    queue: &MessageQueue,
-    window: &Mutex<Window>,
-) -> Result<(), AdminError> {
-    let mut to = offsets::max(&console.session, address, queue).await?;
-    let first = offsets::min(&console.session, address, queue).await?;
-    let mut step = 1;
-    while to > first {
-        let from = first.max(to - step);
-        let mut oldest = i64::MAX;
-        let mut next = from;
-        while next < to {
-            let add = |line: Line| {
-                oldest = oldest.min(line.stored);
-                window.lock().add(line);
-            };
-            let Some(after) = pull(console, address, queue, next, to, add).await? else { break };
-            next = after;
-        }
-        if !window.lock().takes(oldest) {
-            break;
-        }
-        (to, step) = (from, (step * 2).min(PULLED_MAX));
     }
-    Ok(())
-}
-
-/// Reads a queue from a time on, for as long as its messages are among the first of all.
-async fn read_from(
-    console: &Console,
-    address: &str,
-    queue: &MessageQueue,
-    time: i64,
-    window: &Mutex<Window>,
-) -> Result<(), AdminError> {
-    let end = offsets::max(&console.session, address, queue).await?;
-    let first = offsets::min(&console.session, address, queue).await?;
-    let mut next = offsets::at_time(&console.session, address, queue, time).await?.max(first);
-    let mut step = 1;
-    while next < end {
-        let mut latest = time;
-        let add = |line: Line| {
-            latest = latest.max(line.stored);
-            window.lock().add(line);
-        };
-        let Some(after) = pull(console, address, queue, next, end.min(next + step), add).await? else {
-            break;
-        };
-        if !window.lock().takes(latest) {
-            break;
-        }
-        (next, step) = (after, (step * 2).min(PULLED_MAX));
+    let fills = ask_all(&mut readers, |reader| async move {
+        let outcome = reader.fill(console, order, filter).await;
+        (reader.range.queue.broker_name.clone(), outcome)
+    });
+    for (broker, outcome) in fills.await {
+        silences.pass(&broker, outcome)?;
     }
-    Ok(())
+    let mut listing = Listing { head: head.text(), ..Listing::default() };
+    let deadline = Instant::now() + SCAN_TIME_MAX;
+    let has_room = |listing: &Listing| {
+        listing.rows.len() < LINES_MAX && listing.scanned < SCANNED_MAX && Instant::now() < deadline
+    };
+    while has_room(&listing)
+        && let Some(index) = first_in(order, &readers)
+    {
+        let reader = &mut readers[index];
+        listing.rows.extend(reader.pulled.pop_front().and_then(|(_, _, line)| line));
+        listing.scanned += 1;
+        let outcome = reader.fill(console, order, filter).await;
+        silences.pass(&reader.range.queue.broker_name, outcome)?;
+    }
+    let mut next = if order == Order::Latest { bounds.to.clone() } else { bounds.from.clone() };
+    for reader in &readers {
+        let (position, remaining) = reader.rest(order);
+        next.set(&reader.range.queue, position);
+        listing.remaining += remaining;
+    }
+    listing.next = (listing.remaining > 0).then(|| next.text());
+    silences.finish(listing)
 }
 
-/// Pulls once between two offsets. Returns the next offset, or `None` at the end of the queue.
-async fn pull(
-    console: &Console,
-    address: &str,
-    queue: &MessageQueue,
-    from: i64,
-    to: i64,
-    mut add: impl FnMut(Line),
-) -> Result<Option<i64>, AdminError> {
-    let _place = console.readers.place().await;
-    let each = |message: MessageExt| {
-        // After a gap in the queue a broker continues behind it, perhaps beyond `to`.
-        if i64::try_from(message.queue_offset).is_ok_and(|offset| offset < to) {
-            add(Line::new(&queue.broker_name, &message));
-        }
-    };
-    let (status, next) =
-        offsets::pull_each(&console.session, address, queue, "*", from, to - from, each).await?;
-    // Ends a loop of pulls at a broker whose next offset does not grow.
-    let is_end = next <= from || matches!(status, PullStatus::NoNewMessage | PullStatus::OffsetIllegal);
-    Ok((!is_end).then_some(next))
+/// The reader whose next message comes first.
+fn first_in(order: Order, readers: &[QueueReader]) -> Option<usize> {
+    let times =
+        readers.iter().enumerate().filter_map(|(index, reader)| Some((reader.pulled.front()?.0, index)));
+    let first = if order == Order::Latest { times.max() } else { times.min() };
+    first.map(|(_, index)| index)
 }
 
 /// Asks for the messages of a topic with a key.
@@ -258,30 +226,38 @@ pub(super) fn query(topic: &str, key: &str) -> QueryMessageRequestHeader {
     }
 }
 
-/// The messages of a topic with a key, the latest first.
-pub(super) async fn by_key(console: &Console, topic: &str, key: &str) -> Result<Listing, ConsoleError> {
-    let header = query(topic, key);
-    let window = Mutex::new(Window::new(Order::Latest));
-    let query = |(broker, address): (String, String)| {
-        let (window, header) = (&window, &header);
-        async move {
-            let _place = console.readers.place().await;
-            let add = |message| window.lock().add(Line::new(&broker, &message));
-            let outcome = query_each(&console.session, &address, header, false, add).await;
-            (broker, outcome)
-        }
-    };
-    let mut late = Late::default();
-    let brokers = session::reachable(&*route(console, topic, &mut late).await?);
-    let outcomes = ask_all(brokers, query).await;
-    listing(window.into_inner().lines, outcomes, late)
+/// The messages of a topic with a key that pass a filter, the latest first.
+pub(super) async fn by_key(
+    console: &Console,
+    topic: &str,
+    key: &str,
+    filter: &ContentFilter,
+) -> Result<Listing, ConsoleError> {
+    let (header, mut silences) = (&query(topic, key), Silences::default());
+    let brokers = session::reachable(&*ranges::route(console, topic, &mut silences.late).await?);
+    let outcomes = ask_all(brokers, |(broker, address)| async move {
+        let (_place, mut lines) = (console.readers.place().await, Vec::new());
+        let add = |message| lines.push(filter.matches(&message).then(|| Line::new(&broker, &message)));
+        let outcome = query_each(&console.session, &address, header, false, add).await;
+        (broker, outcome.map(|()| lines))
+    });
+    let mut listing = Listing::default();
+    for (broker, outcome) in outcomes.await {
+        let lines = silences.pass(&broker, outcome)?.unwrap_or_default();
+        listing.scanned += lines.len();
+        listing.rows.extend(lines.into_iter().flatten());
+    }
+    listing.rows.sort_by_key(|line| Reverse(line.stored));
+    listing.rows.truncate(LINES_MAX);
+    silences.finish(listing)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-    use protocol::body::{Body, BrokerData, QueueData};
+    use protocol::body::{Body, BrokerData, QueueData, TopicRouteData};
     use protocol::header::{
         GetMaxOffsetResponseHeader, GetMinOffsetResponseHeader, PullMessageRequestHeader,
         PullMessageResponseHeader,
@@ -290,7 +266,8 @@ mod tests {
     use protocol::{BytesMut, RemotingCommand, RequestCode, ResponseCode};
 
     use super::*;
-    use crate::pages::message_view::tests::line;
+    use crate::http::Question;
+    use crate::pages::ranges::Cursor;
     use crate::test_server::server;
 
     const QUEUES: i32 = 24;
@@ -351,29 +328,29 @@ mod tests {
             true => Some(RemotingCommand::response(ResponseCode::SystemBusy)),
         });
         let console = Console::start(&names.local_addr().to_string(), None, None);
-        let list = of_queues(&console, "T", None).await.unwrap();
+        let all = ContentFilter::new(None);
+        let list = of_queues(&console, "T", (Order::Latest, &Bounds::default()), &all).await.unwrap();
         let times: Vec<i64> = list.rows.iter().map(|line| line.stored).collect();
         let end = IN_EACH * i64::from(QUEUES);
         assert_eq!(times, (end - 64..end).rev().collect::<Vec<_>>());
         assert!(given.load(Ordering::Relaxed) < 256, "{given:?} messages were read");
         assert_eq!(list.late, Late::default());
-        let again = of_queues(&console, "T", None).await.unwrap();
+        let again = of_queues(&console, "T", (Order::Latest, &Bounds::default()), &all).await.unwrap();
         assert!(again.rows.len() == 64 && again.late != Late::default(), "the name server is busy");
-    }
 
-    #[test]
-    fn a_window_keeps_the_first_lines_in_its_order_and_says_what_it_still_takes() {
-        for (order, kept, late) in [(Order::Latest, 136..200, 136), (Order::Earliest, 0..64, 63)] {
-            let mut window = Window::new(order);
-            for stored in (0..200).map(|at| at * 7 % 200) {
-                window.add(line(stored));
+        // Each page continues exactly where the one before it has ended.
+        for order in [Order::Latest, Order::Earliest] {
+            let (mut bounds, mut times) = (Bounds::default(), Vec::new());
+            for _ in 0..3 {
+                let page = of_queues(&console, "T", (order, &bounds), &all).await.unwrap();
+                times.extend(page.rows.iter().map(|line| line.stored));
+                assert_eq!(page.remaining, end - times.len() as i64);
+                let cursor = Cursor::of(&Question::parse(&format!("c={}", page.next.unwrap())), "c").unwrap();
+                *(if order == Order::Latest { &mut bounds.to } else { &mut bounds.from }) = cursor;
             }
-            let mut times: Vec<i64> = window.lines.iter().map(|line| line.stored).collect();
-            assert!(
-                !window.takes(late) && window.takes(if order == Order::Latest { late + 1 } else { late - 1 })
-            );
-            times.sort_unstable();
-            assert_eq!(times, kept.collect::<Vec<i64>>());
+            let expected =
+                (0..times.len() as i64).map(|at| if order == Order::Latest { end - 1 - at } else { at });
+            assert_eq!(times, expected.collect::<Vec<_>>());
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use protocol::message::MessageExt;
+use protocol::properties;
 use serde::Serialize;
 
 /// Characters of a body in a list.
@@ -85,6 +86,28 @@ impl Whole {
     }
 }
 
+/// A text that a message must contain, in any case: in its body, tag, keys or message group, or in an application's property, which
+/// is compared as `name=value`.
+#[derive(Debug)]
+pub(super) struct ContentFilter(Option<String>);
+
+impl ContentFilter {
+    pub fn new(text: Option<&str>) -> Self {
+        Self(text.map(str::to_lowercase))
+    }
+
+    pub fn matches(&self, message: &MessageExt) -> bool {
+        let Some(wanted) = &self.0 else { return true };
+        let has = |text: &str| text.to_lowercase().contains(wanted);
+        let own = [properties::TAGS, properties::KEYS, properties::SHARDING_KEY];
+        let in_property = |(name, value): (&str, &str)| match properties::SYSTEM_NAMES.contains(&name) {
+            true => own.contains(&name) && has(value),
+            false => has(&format!("{name}={value}")),
+        };
+        message.properties.iter().any(in_property) || has(&String::from_utf8_lossy(&message.body))
+    }
+}
+
 fn preview(body: &[u8]) -> String {
     let start = &body[..body.len().min(PREVIEW_CHARS * 4)];
     let text = String::from_utf8_lossy(start);
@@ -110,21 +133,8 @@ fn body(body: &[u8]) -> (String, bool, bool) {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use protocol::BytesMut;
-    use protocol::message::{MessageFields, encode_record, patch_record};
-
+mod tests {
     use super::*;
-
-    /// A line of a message that was stored then.
-    pub(in crate::pages) fn line(stored: i64) -> Line {
-        let host = "127.0.0.1:1".parse().unwrap();
-        let fields = MessageFields::new("T", 0, b"", host, host);
-        let mut record = BytesMut::new();
-        encode_record(&fields, &mut record).unwrap();
-        patch_record(&mut record, 0, 0, stored);
-        Line::new("b", &MessageExt::decode(&record.freeze()).unwrap())
-    }
 
     #[test]
     fn a_body_is_shown_as_text_when_it_is_text() {

@@ -1,52 +1,81 @@
-//! Finding messages by id, by key and by time, following one, and sending one.
+//! Finding messages by id, by key and by time, and the story of one.
 
-use std::sync::Arc;
-
+use admin::AdminError;
+use admin::messages::{self, Found};
+use admin::story::{self, Consumers, GroupStory, State, Story};
 use admin::trace::{self, TraceType};
-use admin::{AdminError, messages};
-use client::Message;
 use protocol::message::MessageExt;
 use protocol::{Bytes, topic};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
-use crate::pages::consumption::{self, Consumption};
-use crate::pages::listing::{self, Listing};
-use crate::pages::message_view::{Line, Whole};
+use crate::pages::listing::{self, Listing, Order};
+use crate::pages::message_view::{ContentFilter, Line, Whole};
+use crate::pages::ranges::{Bounds, Cursor};
 
-/// A message with the name of the broker that has it.
-type Found = (String, MessageExt);
-
-/// Messages of a topic: `by=id`, `by=key`, `by=time` (the first from then on), else the latest.
-pub(super) async fn find(console: &Arc<Console>, values: &Question) -> Result<Listing, ConsoleError> {
-    let topic = values.need("topic")?;
-    match values.text("by") {
+/// Messages of a topic that contain `filter`: `by=id`, `by=key`, `by=time` (the first from then on), else the latest. `cursor` is the
+/// `next` of the page before, and `since` the `head` of a live tail's last answer.
+pub(super) async fn find(console: &Console, values: &Question) -> Result<Listing, ConsoleError> {
+    let (filter, cursor) = (ContentFilter::new(values.text("filter")), Cursor::of(values, "cursor")?);
+    let (order, bounds) = match values.text("by") {
         Some("id") => {
             let _place = console.readers.place().await;
-            let found = by_id(console, topic, values.need("text")?, None).await?;
-            Ok(Listing::whole(found.iter().map(|(broker, message)| Line::new(broker, message)).collect()))
+            let found = by_id(console, values.text("topic"), values.need("text")?, None).await?;
+            return Ok(Listing::whole(
+                found.iter().map(|found| Line::new(&found.broker, &found.message)).collect(),
+            ));
         }
-        Some("key") => listing::by_key(console, topic, values.need("text")?).await,
+        Some("key") => {
+            return listing::by_key(console, values.need("topic")?, values.need("text")?, &filter).await;
+        }
         Some("time") => {
             let time = values.number("time")?.ok_or(ConsoleError::Value { name: "time" })?;
-            listing::of_queues(console, topic, Some(time)).await
+            (Order::Earliest, Bounds { time: Some(time), from: cursor, ..Bounds::default() })
         }
-        _ => listing::of_queues(console, topic, None).await,
-    }
+        _ => (Order::Latest, Bounds { time: None, from: Cursor::of(values, "since")?, to: cursor }),
+    };
+    listing::of_queues(console, values.need("topic")?, (order, &bounds), &filter).await
 }
 
-/// One message, what each group did with it, and its traces.
+/// One message, its story, and its traces.
 #[derive(Debug, Serialize)]
 pub(super) struct Followed {
     message: Whole,
+    /// `None` if the message's broker did not respond; `story_error` then says why.
+    story: Option<Story>,
+    story_error: Option<String>,
+    /// The story's groups, in the form that scripts for earlier releases read.
     consumers: Vec<Consumption>,
     /// The traces that its clients wrote into the trace topic, if they do that.
     traces: Vec<Trace>,
     /// The brokers whose part is old or missing.
     late: Late,
+}
+
+#[derive(Debug, Serialize)]
+struct Consumption {
+    group: String,
+    fate: &'static str,
+    ahead: i64,
+    members: usize,
+}
+
+impl Consumption {
+    fn of(story: &GroupStory) -> Self {
+        let fate = match story.state {
+            _ if story.consumers == Consumers::Broadcasting => "broadcast",
+            State::Consumed | State::ConsumedOrFiltered => "consumed",
+            State::Filtered => "filtered_out",
+            State::Waiting | State::InFlight => "waits",
+            State::Retrying => "retrying",
+            State::DeadLettered => "dead_lettered",
+            State::Unknown => "unknown",
+        };
+        Self { group: story.group.clone(), fate, ahead: story.ahead.unwrap_or(0), members: story.members }
+    }
 }
 
 /// A record of a trace.
@@ -88,85 +117,48 @@ async fn traces(console: &Console, id: &str, late: &mut Late) -> Vec<Trace> {
 
 /// The message of a topic with this id, and what each group did with it. `key` is its unique key, for when the message is no longer at the
 /// place that the id names.
-pub(super) async fn show(console: &Arc<Console>, values: &Question) -> Result<Followed, ConsoleError> {
-    let (topic, id) = (values.need("topic")?, values.need("id")?);
+pub(super) async fn show(console: &Console, values: &Question) -> Result<Followed, ConsoleError> {
     let place = console.readers.place().await;
-    let found = by_id(console, topic, id, values.text("key")).await?;
-    let (broker, mut message) =
-        found.ok_or_else(|| ConsoleError::Unknown { what: "message", name: id.to_owned() })?;
-    let whole = Whole::new(&broker, &message);
+    let mut found = need(console, values.need("topic")?, values.need("id")?, values.text("key")).await?;
+    let message = Whole::new(&found.broker, &found.message);
     // The rest needs no body. Without it this answer frees its permit before it asks the brokers about the groups.
-    message.body = Bytes::new();
+    found.message.body = Bytes::new();
     drop(place);
+    let (story, story_error) = match story::of(&console.session, &found).await {
+        Ok(story) => (Some(story), None),
+        Err(error) => (None, Some(ConsoleError::from(error).to_string())),
+    };
+    let consumers = story.iter().flat_map(|story| &story.groups).map(Consumption::of).collect();
     let mut late = Late::default();
-    let consumers = consumption::of(console, &broker, &message, &mut late).await;
-    let traces = traces(console, &message.message_id(), &mut late).await;
-    Ok(Followed { message: whole, consumers, traces, late })
+    let traces = traces(console, &found.message.message_id(), &mut late).await;
+    Ok(Followed { message, story, story_error, consumers, traces, late })
 }
 
-/// A message by its offset message id or its unique key.
+/// A message by its offset message id or its unique key. Without a topic all topics are searched.
 pub(super) async fn by_id(
-    console: &Arc<Console>,
-    topic: &str,
+    console: &Console,
+    topic: Option<&str>,
     id: &str,
     key: Option<&str>,
 ) -> Result<Option<Found>, ConsoleError> {
-    let found = match messages::by_id(&console.session, topic, None, id).await {
-        Err(error) => match key {
-            Some(key) => messages::by_id(&console.session, topic, None, key).await.map_err(|_| error),
-            None => Err(error),
-        },
-        found => found,
+    let found = match (story::find(&console.session, topic, id).await, key) {
+        (Err(error), Some(key)) => story::find(&console.session, topic, key).await.map_err(|_| error),
+        (found, _) => found,
     };
     match found {
-        Ok(found) => Ok(Some((found.broker, found.message))),
+        Ok(found) => Ok(Some(found)),
         Err(AdminError::MessageUnknown { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-/// A message that a page sends.
-#[derive(Debug, Deserialize)]
-pub(super) struct Written {
-    topic: String,
-    body: String,
-    #[serde(default)]
-    tag: String,
-    #[serde(default)]
-    keys: String,
-    /// 1 to 18, or 0 for no delay.
-    #[serde(default)]
-    delay_level: u32,
-}
-
-#[derive(Debug, Serialize)]
-pub(super) struct Sent {
-    id: String,
-    place: String,
-    broker: String,
-    queue: i32,
-    offset: u64,
-}
-
-/// Sends a message.
-pub(super) async fn send(console: &Console, written: Written) -> Result<Sent, ConsoleError> {
-    topic::validate(&written.topic)?;
-    let mut message = Message::new(written.topic, written.body);
-    if !written.tag.trim().is_empty() {
-        message = message.with_tag(written.tag.trim());
-    }
-    if !written.keys.trim().is_empty() {
-        message = message.with_keys(&written.keys.split_whitespace().collect::<Vec<_>>());
-    }
-    if written.delay_level > 0 {
-        message = message.with_delay_level(written.delay_level);
-    }
-    let sent = console.send(message).await?;
-    Ok(Sent {
-        id: sent.message_id().to_owned(),
-        place: sent.offset_message_ids.into_iter().next().unwrap_or_default(),
-        broker: sent.queue.broker_name,
-        queue: sent.queue.queue_id,
-        offset: sent.queue_offset,
-    })
+/// The same, for a message that must exist.
+pub(super) async fn need(
+    console: &Console,
+    topic: &str,
+    id: &str,
+    key: Option<&str>,
+) -> Result<Found, ConsoleError> {
+    let found = by_id(console, Some(topic), id, key).await?;
+    found.ok_or_else(|| ConsoleError::Unknown { what: "message", name: id.to_owned() })
 }

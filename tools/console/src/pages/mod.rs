@@ -2,10 +2,11 @@
 
 mod clients;
 mod configuration;
-mod consumption;
 mod dead_letters;
 mod defaults;
+mod delayed;
 mod directory;
+mod download;
 mod group;
 mod groups;
 mod listing;
@@ -13,7 +14,9 @@ mod members;
 mod message_view;
 mod messages;
 mod overview;
+mod ranges;
 mod reset;
+mod sending;
 mod topic;
 mod topics;
 mod user_changes;
@@ -57,6 +60,8 @@ pub(crate) async fn show(
         "messages" => json(&messages::find(console, values).await?.rows),
         "search" => json(&messages::find(console, values).await?),
         "message" => json(&messages::show(console, values).await?),
+        "download" => json(&download::part(console, values).await?),
+        "delayed" => json(&delayed::list(console, values).await?),
         "dead-letters" => json(&dead_letters::groups(console, values).await?),
         "consumers" => json(&clients::consumers(console, values).await?),
         "producers" => json(&clients::producers(console, values).await?),
@@ -79,7 +84,8 @@ pub(crate) async fn change(
         "group" => json(&group::save(console, read(body)?).await?),
         "group/delete" => json(&group::delete(console, read(body)?).await?),
         "reset" => json(&reset::reset(console, read(body)?).await?),
-        "send" => json(&messages::send(console, read(body)?).await?),
+        "send" => json(&sending::send(console, read(body)?).await?),
+        "redeliver" => json(&sending::redeliver(console, read(body)?).await?),
         "dead-letters/send-again" => json(&dead_letters::send_again(console, read(body)?).await?),
         "user/create" => json(&user_changes::create(console, read(body)?).await?),
         "user" => json(&user_changes::update(console, read(body)?).await?),

@@ -114,12 +114,7 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Topic, Console
 }
 
 /// The groups that consume a topic, as these brokers know them.
-pub(super) async fn consumers(
-    console: &Console,
-    topic: &str,
-    brokers: &[String],
-    late: &mut Late,
-) -> BTreeSet<String> {
+async fn consumers(console: &Console, topic: &str, brokers: &[String], late: &mut Late) -> BTreeSet<String> {
     let masters = console.directory.masters(&console.session).await.unwrap_or_default();
     let header = QueryTopicConsumeByWhoRequestHeader { topic: topic.into() };
     let mut groups = BTreeSet::new();

@@ -5,7 +5,8 @@ import { form, tell } from "../form.js";
 import { button, heading, missing, pager, search, table, to } from "../parts.js";
 import { ask, order } from "../server.js";
 import { count, moment, several } from "../text.js";
-import { lines } from "./messages.js";
+import { download } from "./download.js";
+import { lines, paged } from "./messages.js";
 
 const SHOWN = 50;
 
@@ -30,36 +31,43 @@ function everywhere(route) {
 }
 
 function ofGroup(route, group) {
-  const topic = `%DLQ%${group}`;
+  const [topic, list] = [`%DLQ%${group}`, paged(route)];
   const again = (row) => form({
     title: "Resend message", text: `The message is redelivered to ${group} only, and remains in the dead-letter queue.`, label: "Send",
     run: async () => {
-      await order("dead-letters/send-again", { group, place: row.place });
-      tell(`Message resent to ${group}. `, { href: to("group", group), text: "View group" });
+      const { warning } = await order("dead-letters/send-again", { group, place: row.place });
+      tell(`Message resent to ${group}. ${warning ?? ""} `, { href: to("group", group), text: "View group" });
     },
   });
   const all = () => {
     // A second press after an error goes on behind what was sent.
-    let [sent, next] = [0, undefined];
+    let [sent, refused, warning, next] = [0, 0, "", undefined];
     form({
       title: "Resend all", text: `The messages are redelivered to ${group} only, and remain in the dead-letter queue. Resending them again creates duplicates.`, label: "Send all", danger: true,
       run: async () => {
         do {
           const done = await order("dead-letters/send-again", { group, next });
-          sent += done.sent;
-          next = done.next;
-          tell(`${several(sent, "message")} resent. `, next ? undefined : { href: to("group", group), text: "View group" });
+          [sent, refused, warning, next] = [sent + done.sent, refused + done.refused, done.warning ?? warning, done.next];
+          tell(`${several(sent, "message")} resent. ${warning} `, next ? undefined : { href: to("group", group), text: "View group" });
         } while (next);
+        if (refused) {
+          const summary = `${several(sent, "message")} resent, ${count(refused)} refused: ${warning}`;
+          [sent, refused, warning] = [0, 0, ""];
+          throw new Error(summary);
+        }
       },
     });
   };
   return {
     title: `Dead letters of ${group}`,
-    load: () => ask("search", { topic }),
-    draw: ({ rows, late }) => [
-      heading(h("span", {}, "Dead letters of ", h("a", { href: to("group", group) }, group)), route.mayChange && rows.length > 0 && button("Resend all", all, "primary")),
+    load: () => list.load({ topic }),
+    draw: ({ rows, late, ...page }) => [
+      heading(h("span", {}, "Dead letters of ", h("a", { href: to("group", group) }, group)),
+        rows.length > 0 && button("Download", () => download(`dead-letters-${group}`, `all dead letters of ${group}`, { topic })),
+        route.mayChange && rows.length > 0 && button("Resend all", all, "primary")),
       missing(late),
-      lines(topic, rows, route.mayChange ? [{ name: "", kind: "act", of: (row) => button("Resend", () => again(row), "quiet") }] : []),
+      lines(rows, route.mayChange ? [{ name: "", kind: "act", of: (row) => button("Resend", () => again(row), "quiet") }] : []),
+      list.steps({ rows, ...page }),
     ],
   };
 }

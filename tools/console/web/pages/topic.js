@@ -5,25 +5,8 @@ import { form, tell } from "../form.js";
 import { button, facts, heading, missing, section, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { count, moment, rate } from "../text.js";
+import { send } from "./send.js";
 import { edit } from "./topics.js";
-
-function send(route, topic) {
-  form({
-    title: `Send a message to ${topic}`,
-    fields: [
-      { name: "body", label: "Body", kind: "body", required: true, value: "hello" },
-      { name: "tag", label: "Tag" },
-      { name: "keys", label: "Keys", hint: "Separated by spaces. Messages can be queried by key." },
-      { name: "delay_level", label: "Delay level", kind: "number", value: 0, hint: "0 means no delay. By default, level 1 is 1 second and level 18 is 2 hours." },
-    ],
-    label: "Send",
-    run: async (values) => {
-      const sent = await order("send", { ...values, topic });
-      tell(`Stored in queue ${sent.queue} of ${sent.broker}. `, { href: to("message", topic, sent.place || sent.id), text: "View message" });
-      route.refresh();
-    },
-  });
-}
 
 /** `8`, or what differs: `broker-a 8 to read, 4 to write; broker-b 8`. */
 function numbers(brokers) {

@@ -8,7 +8,7 @@ import { count, moment, rate } from "../text.js";
 
 const SHOWN = 50;
 const KINDS = [["", "Application topics"], ["retry", "Retry topics"], ["dead", "Dead-letter topics"], ["system", "System topics"], ["all", "All topics"]];
-const TYPES = [["", "Unspecified"], ["NORMAL", "Normal"], ["FIFO", "FIFO"], ["DELAY", "Delayed"], ["TRANSACTION", "Transactional"]];
+const TYPES = [["MIXED", "Any messages"], ["NORMAL", "Normal"], ["FIFO", "FIFO"], ["DELAY", "Delayed"], ["TRANSACTION", "Transactional"], ["PRIORITY", "With priorities"], ["", "The brokers' default"]];
 
 const READ = { name: "is_readable", label: "Readable", kind: "check", value: true };
 const WRITE = { name: "is_writable", label: "Writable", kind: "check", value: true };
@@ -21,7 +21,7 @@ function make(route) {
       { name: "name", label: "Name", required: true },
       { name: "queues", label: "Queues per broker", kind: "number", value: 8, required: true, hint: "Limits how many consumers of a group can pull in parallel." },
       READ, WRITE,
-      { name: "message_type", label: "Message type", options: TYPES, hint: "Messages of another type are rejected over gRPC." },
+      { name: "message_type", label: "Message type", options: TYPES, value: "MIXED", hint: "gRPC producers cannot send another type. “Any messages” takes normal, FIFO, delayed and transactional ones." },
     ],
     label: "Create",
     run: async (values) => {

@@ -3,6 +3,7 @@
 mod browser;
 mod console;
 mod console_clients;
+mod console_messages;
 mod console_users;
 mod mqlocal;
 mod reference;

@@ -1,0 +1,101 @@
+//! The delayed messages that are not due yet, of all brokers, the earliest first.
+
+use admin::AdminError;
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use serde::{Deserialize, Serialize};
+
+use crate::answers::{Late, is_silence};
+use crate::console::{Console, ask_all};
+use crate::error::ConsoleError;
+use crate::http::Question;
+
+/// Messages on one page.
+const PAGE: usize = 50;
+/// The messages that a broker lists at most, and so the pages reach.
+const LISTED_MAX: usize = 1_000;
+
+/// The response to LIST_DELAYED_MESSAGES.
+#[derive(Debug, Deserialize)]
+struct OfBroker {
+    with_level: u64,
+    with_time: u64,
+    is_partial: bool,
+    messages: Vec<Pending>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+struct Pending {
+    #[serde(default)]
+    broker: String,
+    due_ms: i64,
+    /// `None` for a delivery time.
+    level: Option<u32>,
+    topic: String,
+    id: String,
+    offset_id: String,
+    stored_ms: i64,
+    tag: String,
+    keys: String,
+    size: usize,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Delayed {
+    rows: Vec<Pending>,
+    has_more: bool,
+    /// The pending messages of all topics with a delay level, and with a delivery time.
+    with_level: u64,
+    with_time: u64,
+    /// Whether there may be messages that no page shows.
+    is_partial: bool,
+    /// The brokers that cannot list delayed messages.
+    unsupported: Vec<String>,
+    late: Late,
+}
+
+/// One page from the row `from` on, of one `topic` or of all.
+pub(super) async fn list(console: &Console, values: &Question) -> Result<Delayed, ConsoleError> {
+    let from = values.number("from")?.unwrap_or(0_usize).min(LISTED_MAX - PAGE);
+    let mut request = RemotingCommand::request(RequestCode::ListDelayedMessages)
+        .with_ext("count", &(from + PAGE + 1).to_string());
+    if let Some(topic) = values.text("topic") {
+        request = request.with_ext("topic", topic);
+    }
+    let masters = console.directory.masters(&console.session).await?;
+    let responses = ask_all(masters.iter(), |(broker, address)| {
+        let request = request.clone();
+        async move { (broker, console.session.ask(address, request).await) }
+    });
+    let mut all = Delayed::default();
+    for (broker, response) in responses.await {
+        match response {
+            Ok(response) => all.add(broker, super::read(&response.body)?),
+            Err(error) => all.note(broker, &error),
+        }
+    }
+    all.rows.sort_by_key(|row| row.due_ms);
+    let is_last = from + PAGE >= LISTED_MAX;
+    all.is_partial |= is_last && all.rows.len() >= LISTED_MAX;
+    all.has_more = !is_last && all.rows.len() > from + PAGE;
+    all.rows = all.rows.into_iter().skip(from).take(PAGE).collect();
+    Ok(all)
+}
+
+impl Delayed {
+    fn add(&mut self, broker: &str, here: OfBroker) {
+        self.with_level += here.with_level;
+        self.with_time += here.with_time;
+        self.is_partial |= here.is_partial;
+        self.rows.extend(here.messages.into_iter().map(|row| Pending { broker: broker.to_owned(), ..row }));
+    }
+
+    fn note(&mut self, broker: &str, error: &AdminError) {
+        if error.is(ResponseCode::RequestCodeNotSupported) {
+            self.unsupported.push(broker.to_owned());
+        } else if is_silence(error) {
+            self.late.note(broker, 0);
+        } else {
+            self.late.refuse(broker, error);
+        }
+    }
+}

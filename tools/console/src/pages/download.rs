@@ -1,0 +1,122 @@
+//! Messages as the JSON lines that `mqadmin produce --json` reads, in parts that a page joins into one file.
+//!
+//! Always true: a download has every message that it selects, each queue in its order, or it fails. It ends with the messages that the
+//! topic had when it began.
+
+use admin::messages::query_each;
+use admin::{message_json, session};
+use protocol::message::MessageExt;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::answers::Late;
+use crate::console::Console;
+use crate::error::ConsoleError;
+use crate::http::Question;
+use crate::pages::listing::{self, SCAN_TIME_MAX};
+use crate::pages::message_view::ContentFilter;
+use crate::pages::messages;
+use crate::pages::ranges::{self, Bounds, Cursor};
+
+/// A part ends with the message that takes it beyond this size.
+const PART_BYTES: usize = 4 << 20;
+/// The most bytes of the messages with one key, which come in one part.
+const BY_KEY_BYTES_MAX: usize = 32 << 20;
+
+/// One part of a download.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Part {
+    lines: String,
+    count: usize,
+    /// The `cursor` of the next request, if there is one.
+    next: Option<String>,
+    /// Its `until`.
+    until: String,
+}
+
+impl Part {
+    fn add(&mut self, broker: &str, message: &MessageExt) {
+        self.lines += &message_json::line(broker, message);
+        self.count += 1;
+    }
+}
+
+/// The next part of the messages that a list with the same values shows on all of its pages.
+pub(super) async fn part(console: &Console, values: &Question) -> Result<Part, ConsoleError> {
+    let filter = ContentFilter::new(values.text("filter"));
+    match values.text("by") {
+        Some("id") => {
+            let (_place, mut part) = (console.readers.place().await, Part::default());
+            let found = messages::by_id(console, values.text("topic"), values.need("text")?, None).await?;
+            found.iter().for_each(|found| part.add(&found.broker, &found.message));
+            Ok(part)
+        }
+        Some("key") => by_key(console, values.need("topic")?, values.need("text")?, &filter).await,
+        _ => {
+            let (from, to) = (Cursor::of(values, "cursor")?, Cursor::of(values, "until")?);
+            of_queues(
+                console,
+                values.need("topic")?,
+                &Bounds { time: values.number("time")?, from, to },
+                &filter,
+            )
+            .await
+        }
+    }
+}
+
+async fn of_queues(
+    console: &Console,
+    topic: &str,
+    bounds: &Bounds,
+    filter: &ContentFilter,
+) -> Result<Part, ConsoleError> {
+    let ranges = ranges::of_topic(console, topic, bounds, &mut Late::default()).await?;
+    let (mut part, mut next, mut until) = (Part::default(), Cursor::default(), Cursor::default());
+    let (deadline, mut is_complete) = (Instant::now() + SCAN_TIME_MAX, true);
+    for (broker, range) in ranges {
+        let range = range?;
+        let (mut position, end) = (range.offsets.start, range.offsets.end);
+        while position < end && part.lines.len() < PART_BYTES && Instant::now() < deadline {
+            let mut left_out = None;
+            let add = |message: &MessageExt| {
+                if part.lines.len() >= PART_BYTES {
+                    left_out.get_or_insert_with(|| message.queue_offset.cast_signed());
+                } else if filter.matches(message) {
+                    part.add(&broker, message);
+                }
+            };
+            let after = range.pull(console, position..end, add).await?;
+            position = left_out.unwrap_or(after);
+        }
+        is_complete &= position == end;
+        next.set(&range.queue, position);
+        until.set(&range.queue, end);
+    }
+    if let Some(broker) = bounds.to.brokers().find(|broker| !until.brokers().any(|known| known == *broker)) {
+        return Err(admin::AdminError::BrokerUnknown { broker: broker.clone() }.into());
+    }
+    Ok(Part { next: (!is_complete).then(|| next.text()), until: until.text(), ..part })
+}
+
+async fn by_key(
+    console: &Console,
+    topic: &str,
+    key: &str,
+    filter: &ContentFilter,
+) -> Result<Part, ConsoleError> {
+    let (header, mut part) = (listing::query(topic, key), Part::default());
+    for (broker, address) in session::reachable(&console.session.route(topic).await?) {
+        let _place = console.readers.place().await;
+        let add = |message: MessageExt| {
+            if part.lines.len() <= BY_KEY_BYTES_MAX && filter.matches(&message) {
+                part.add(&broker, &message);
+            }
+        };
+        query_each(&console.session, &address, &header, false, add).await?;
+    }
+    if part.lines.len() > BY_KEY_BYTES_MAX {
+        return Err(ConsoleError::DownloadTooLarge { bytes_max: BY_KEY_BYTES_MAX });
+    }
+    Ok(part)
+}

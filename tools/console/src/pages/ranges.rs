@@ -1,0 +1,143 @@
+//! The offsets between which a page reads each queue of a topic, and the cursor with which the next request continues.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use admin::offsets::{self, PullStatus};
+use admin::{AdminError, session};
+use parking_lot::Mutex;
+use protocol::body::{MessageQueue, TopicRouteData};
+use protocol::message::MessageExt;
+
+use crate::answers::{Late, is_silence};
+use crate::console::{Console, ask_all};
+use crate::error::ConsoleError;
+use crate::http::Question;
+
+/// Stands for a queue that a cursor does not know.
+const UNKNOWN: i64 = -1;
+
+/// An offset for each queue: by broker name, in the order of the queue ids.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cursor(BTreeMap<String, Vec<i64>>);
+
+impl Cursor {
+    /// The cursor in a value of a request; an empty one if there is none.
+    pub fn of(values: &Question, name: &'static str) -> Result<Self, ConsoleError> {
+        let parse = |text| serde_json::from_str(text).map(Self).map_err(|_| ConsoleError::Value { name });
+        values.text(name).map_or_else(|| Ok(Self::default()), parse)
+    }
+
+    /// What a page sends back.
+    pub fn text(&self) -> String {
+        serde_json::to_string(&self.0).unwrap_or_default()
+    }
+
+    /// The broker names that it knows.
+    pub fn brokers(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+
+    pub fn set(&mut self, queue: &MessageQueue, offset: i64) {
+        let (offsets, id) = (self.0.entry(queue.broker_name.clone()).or_default(), index(queue));
+        offsets.resize(offsets.len().max(id + 1), UNKNOWN);
+        offsets[id] = offset;
+    }
+
+    fn get(&self, queue: &MessageQueue) -> Option<i64> {
+        self.0.get(&queue.broker_name)?.get(index(queue)).copied().filter(|offset| *offset >= 0)
+    }
+}
+
+fn index(queue: &MessageQueue) -> usize {
+    usize::try_from(queue.queue_id).unwrap_or(0)
+}
+
+/// Which messages of a topic are read. Without a cursor or a time a queue is read from its first or to its last message.
+#[derive(Debug, Default)]
+pub(super) struct Bounds {
+    pub time: Option<i64>,
+    pub from: Cursor,
+    pub to: Cursor,
+}
+
+/// A part of one queue.
+#[derive(Debug)]
+pub(super) struct QueueRange {
+    address: String,
+    pub queue: MessageQueue,
+    pub offsets: Range<i64>,
+}
+
+/// The route of a topic, from a name server or from the last answer of one.
+pub(super) async fn route(
+    console: &Console,
+    topic: &str,
+    late: &mut Late,
+) -> Result<Arc<TopicRouteData>, AdminError> {
+    let asked = Some(console.session.route(topic));
+    console.answers.routes.ask("The name server", topic, asked, late).await
+}
+
+/// The range of each readable queue, or the error of its broker. A page waits for a silent broker once, not for each of its queues.
+pub(super) async fn of_topic(
+    console: &Console,
+    topic: &str,
+    bounds: &Bounds,
+    late: &mut Late,
+) -> Result<Vec<(String, Result<QueueRange, AdminError>)>, AdminError> {
+    let route = route(console, topic, late).await?;
+    let (addresses, silent) = (&session::reachable(&route), &Mutex::new(Vec::<String>::new()));
+    let ranges = ask_all(offsets::readable_queues(topic, &route), |queue| async move {
+        let broker = queue.broker_name.clone();
+        let address = addresses.get(&broker).filter(|_| !silent.lock().contains(&broker))?;
+        let range = QueueRange::within(console, address, queue, bounds).await;
+        if range.as_ref().is_err_and(is_silence) {
+            silent.lock().push(broker.clone());
+        }
+        Some((broker, range))
+    });
+    Ok(ranges.await.into_iter().flatten().collect())
+}
+
+impl QueueRange {
+    async fn within(
+        console: &Console,
+        address: &str,
+        queue: MessageQueue,
+        bounds: &Bounds,
+    ) -> Result<Self, AdminError> {
+        let session = &console.session;
+        let (min, max) =
+            (offsets::min(session, address, &queue).await?, offsets::max(session, address, &queue).await?);
+        let from = match (bounds.from.get(&queue), bounds.time) {
+            (Some(offset), _) => offset,
+            (None, Some(time)) => offsets::at_time(session, address, &queue, time).await?,
+            (None, None) => min,
+        };
+        let end = bounds.to.get(&queue).map_or(max, |offset| offset.min(max));
+        Ok(Self { address: address.to_owned(), offsets: from.max(min).min(end)..end, queue })
+    }
+
+    /// Pulls once from the start of `part`. Returns the offset of the next pull, which is at most the end of `part`.
+    pub async fn pull(
+        &self,
+        console: &Console,
+        part: Range<i64>,
+        mut each: impl FnMut(&MessageExt),
+    ) -> Result<i64, AdminError> {
+        let _place = console.readers.place().await;
+        let (session, Range { start, end }) = (&console.session, part);
+        // After a gap in the queue a broker continues behind it, perhaps beyond the end.
+        let within = |message: MessageExt| {
+            if message.queue_offset.cast_signed() < end {
+                each(&message);
+            }
+        };
+        let (status, next) =
+            offsets::pull_each(session, &self.address, &self.queue, "*", start, end - start, within).await?;
+        // Ends a loop of pulls at a broker whose next offset does not grow.
+        Ok(if next <= start || status == PullStatus::NoNewMessage { end } else { next.min(end) })
+    }
+}

@@ -1,0 +1,164 @@
+//! Sending a new message, and redelivering a stored one to one group.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use admin::messages::Found;
+use admin::story::{self, Redelivery};
+use admin::{message_json, queue_of_group};
+use client::{Message, MessageQueue};
+use protocol::{perm, properties, topic};
+use serde::{Deserialize, Serialize};
+
+use crate::console::Console;
+use crate::error::ConsoleError;
+use crate::pages::messages;
+
+/// A message that a page sends. Empty texts and zeros mean none.
+#[derive(Debug, Deserialize)]
+pub(super) struct Written {
+    topic: String,
+    body: String,
+    #[serde(default)]
+    tag: String,
+    #[serde(default)]
+    keys: String,
+    /// The application's properties.
+    #[serde(default)]
+    properties: BTreeMap<String, String>,
+    /// The FIFO key.
+    #[serde(default)]
+    message_group: String,
+    #[serde(default)]
+    delay_level: u32,
+    #[serde(default)]
+    delay_seconds: u32,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Sent {
+    id: String,
+    place: String,
+    broker: String,
+    queue: i32,
+    offset: u64,
+}
+
+impl Written {
+    fn into_message(self) -> Result<Message, ConsoleError> {
+        let invalid = |reason: String| ConsoleError::Message { reason };
+        topic::validate(&self.topic)?;
+        let kinds = [!self.message_group.is_empty(), self.delay_level > 0, self.delay_seconds > 0];
+        if kinds.into_iter().filter(|is_set| *is_set).count() > 1 {
+            return Err(invalid("set at most one of FIFO key, delay level and delay".to_owned()));
+        }
+        if let Some(name) = self.properties.keys().find(|name| message_json::is_system(name)) {
+            return Err(invalid(format!("property name {name:?} is reserved for the system")));
+        }
+        let keys = self.keys.split_whitespace().collect::<Vec<_>>().join(" ");
+        let own = [
+            (properties::TAGS, self.tag.trim()),
+            (properties::KEYS, &keys),
+            (properties::SHARDING_KEY, &self.message_group),
+        ];
+        let given = self.properties.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let all: Vec<(&str, &str)> =
+            own.into_iter().filter(|(_, value)| !value.is_empty()).chain(given).collect();
+        for (name, value) in &all {
+            message_json::check_property(name, value).map_err(|error| invalid(error.to_string()))?;
+        }
+        let message =
+            Message { properties: all.into_iter().collect(), ..Message::new(self.topic, self.body) };
+        Ok(match (self.delay_level, self.delay_seconds) {
+            (0, 0) => message,
+            (0, seconds) => message.with_delay(Duration::from_secs(seconds.into())),
+            (level, _) => message.with_delay_level(level),
+        })
+    }
+}
+
+/// Sends a message.
+pub(super) async fn send(console: &Console, written: Written) -> Result<Sent, ConsoleError> {
+    let message = written.into_message()?;
+    let queue = match message.properties.get(properties::SHARDING_KEY) {
+        Some(group) => Some(queue_for(console, &message.topic, group).await?),
+        None => None,
+    };
+    let sent = console.send(message, queue.as_ref()).await?;
+    Ok(Sent {
+        id: sent.message_id().to_owned(),
+        place: sent.offset_message_ids.into_iter().next().unwrap_or_default(),
+        broker: sent.queue.broker_name,
+        queue: sent.queue.queue_id,
+        offset: sent.queue_offset,
+    })
+}
+
+/// The queue that a message group's messages from 5.x clients are stored in.
+async fn queue_for(console: &Console, topic: &str, group: &str) -> Result<MessageQueue, ConsoleError> {
+    let mut brokers = console.session.route(topic).await?.queue_datas;
+    brokers.retain(|data| perm::is_writable(data.perm));
+    brokers.sort_by(|one, other| one.broker_name.cmp(&other.broker_name));
+    let queues: Vec<(&str, i32)> = brokers
+        .iter()
+        .flat_map(|data| (0..data.write_queue_nums).map(|id| (data.broker_name.as_str(), id)))
+        .collect();
+    let queue = queues.get(queue_of_group(group, queues.len()));
+    let (broker, id) = queue
+        .ok_or_else(|| ConsoleError::Message { reason: format!("topic {topic} has no writable queue") })?;
+    Ok(MessageQueue::new(topic, *broker, *id))
+}
+
+/// A stored message, and the group that gets it again.
+#[derive(Debug, Deserialize)]
+pub(super) struct Again {
+    topic: String,
+    id: String,
+    group: String,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Redelivered {
+    /// Why it may not arrive.
+    warning: Option<String>,
+}
+
+/// Redelivers a message.
+pub(super) async fn redeliver(console: &Console, again: Again) -> Result<Redelivered, ConsoleError> {
+    topic::validate_group(&again.group)?;
+    let _place = console.readers.place().await;
+    let found = messages::need(console, &again.topic, &again.id, None).await?;
+    Ok(Redelivered { warning: redeliver_found(console, &found, &again.group).await? })
+}
+
+/// The same for a message that is already read. Returns why it may not arrive.
+pub(super) async fn redeliver_found(
+    console: &Console,
+    found: &Found,
+    group: &str,
+) -> Result<Option<String>, ConsoleError> {
+    match story::redeliver(&console.session, found, group).await? {
+        Redelivery::Done => Ok(None),
+        Redelivery::Send { copy, warning } => console.send(copy, None).await.map(|_| warning),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_that_would_be_stored_as_another_is_refused() {
+        for (fields, reason) in [
+            (r#""properties":{"DELAY":"3"}"#, "reserved"),
+            (r#""properties":{"a":""}"#, "empty"),
+            (r#""tag":"a\u0002DELAY\u00013""#, "U+0002"),
+            (r#""message_group":"k","delay_level":1"#, "at most one"),
+        ] {
+            let written: Written =
+                serde_json::from_str(&format!(r#"{{"topic":"T","body":"b",{fields}}}"#)).unwrap();
+            let error = written.into_message().unwrap_err().to_string();
+            assert!(error.contains(reason), "{fields}: {error}");
+        }
+    }
+}

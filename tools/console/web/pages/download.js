@@ -1,0 +1,49 @@
+// @ts-check
+// Saves messages as a file of JSON lines, which `mqadmin produce --json` reads.
+
+import { h } from "../dom.js";
+import { form, tell } from "../form.js";
+import { ask } from "../server.js";
+import { bytes, several } from "../text.js";
+
+/** The browser holds the whole file until it is saved. */
+const BYTES_MAX = 256 * 1024 * 1024;
+
+/**
+ * @param {string} name The file's name without its extension.
+ * @param {Record<string, string | number | undefined>} selection The values of a list of messages.
+ * @param {() => boolean} isCancelled
+ */
+async function save(name, selection, isCancelled) {
+  const parts = [];
+  let [count, size, cursor, until] = [0, 0, undefined, undefined];
+  do {
+    /** @type {{lines: string, count: number, next: any, until: any}} */
+    const part = await ask("download", { ...selection, cursor, until });
+    if (isCancelled()) return;
+    parts.push(new Blob([part.lines]));
+    [count, size, cursor, until] = [count + part.count, size + parts[parts.length - 1].size, part.next, part.until];
+    if (size > BYTES_MAX) throw new Error(`The messages have more than ${bytes(BYTES_MAX)}. Choose a later time or a filter, or use mqadmin tail --json.`);
+    tell(`${several(count, "message")}, ${bytes(size)}${cursor ? " so far…" : "."}`);
+  } while (cursor);
+  const href = URL.createObjectURL(new Blob(parts, { type: "application/x-ndjson" }));
+  h("a", { href, download: `${name}.jsonl` }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60000);
+}
+
+/**
+ * Opens the dialog that downloads messages.
+ * @param {string} name
+ * @param {string} what The messages, in words.
+ * @param {Record<string, string | number | undefined>} selection
+ */
+export function download(name, what, selection) {
+  form({
+    title: "Download messages", label: "Save file",
+    text: `Saves ${what} as JSON lines, one message a line. mqadmin produce --json reads this form.`,
+    run: () => {
+      const dialog = document.querySelector("dialog");
+      return save(name, selection, () => !dialog?.open);
+    },
+  });
+}
