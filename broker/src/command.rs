@@ -65,6 +65,7 @@ pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn serve(arguments: &Arguments) -> Result<(), BrokerError> {
     let (starts, bound) = load_all(arguments)?;
     if let Some(important_only) = arguments.options.print() {
+        command::print_warnings(&bound);
         for Start { config, .. } in &starts {
             config.auth.warning().iter().for_each(|warning| say(&format!("# {warning}")));
             say(config.effective(&config.identity(), important_only).to_text().trim_end());
@@ -157,6 +158,7 @@ fn load_all(arguments: &Arguments) -> Result<(Vec<Start>, Bound), BrokerError> {
             all.sort_unstable();
             all.dedup();
         }
+        all.known = bound.known;
         starts.push(Start { config_file, ..Start::new(config) });
     }
     Ok((starts, all))

@@ -184,6 +184,8 @@ pub enum BrokerError {
     Disk(Arc<DiskError>),
     #[error("{0}")]
     Timers(Arc<TimerError>),
+    #[error("{source}: {reason}")]
+    TableFile { source: Arc<DiskError>, reason: String },
     #[error("cannot create the directory {}: {source}", path.display())]
     ConfigDirectory { path: PathBuf, source: Arc<std::io::Error> },
     #[error("cannot listen on {address}: {source}")]
@@ -282,6 +284,7 @@ impl From<OperationError> for BrokerError {
             OperationError::Store(error) => Self::Store(error),
             OperationError::Message(error) => Self::Message(error),
             OperationError::Disk(error) => Self::Disk(error),
+            OperationError::TableFile { source, reason } => Self::TableFile { source, reason },
             OperationError::ConfigDirectory { path, source } => Self::ConfigDirectory { path, source },
             OperationError::Bind { address, source } => Self::Bind { address, source },
             OperationError::Threads { what, source } => Self::Threads { what, source },
@@ -376,6 +379,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::Daemon(_)
             | BrokerError::Disk(_)
             | BrokerError::Timers(_)
+            | BrokerError::TableFile { .. }
             | BrokerError::ConfigDirectory { .. }
             | BrokerError::Bind { .. }
             | BrokerError::Remoting(_)

@@ -43,6 +43,7 @@ pub fn run_proxy_command(arguments: impl IntoIterator<Item = OsString>) -> ExitC
 fn serve(arguments: &Arguments) -> Result<(), BrokerError> {
     let (config, bound) = load(arguments)?;
     if let Some(important_only) = arguments.options.print() {
+        command::print_warnings(&bound);
         let all = config.effective(&config.identity(), important_only);
         say(Properties::from_iter(all.iter().filter(|(key, _)| is_proxy_setting(key))).to_text().trim_end());
         return Ok(());

@@ -43,6 +43,7 @@ pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn serve(arguments: &Arguments) -> Result<(), NamesrvError> {
     let (config, bound) = load(arguments)?;
     if let Some(important_only) = arguments.options.print() {
+        command::print_warnings(&bound);
         config.guard.warning().iter().for_each(|warning| say(&format!("# {warning}")));
         say(config.effective(important_only).to_text().trim_end());
         return Ok(());

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use protocol::topic::{DEDUP_WINDOW, MESSAGE_TYPE};
 
+use crate::config::json_file::MESSAGE_TYPES;
 use crate::error::BrokerError;
 
 /// Attribute → value.
@@ -25,11 +26,7 @@ const WINDOW_SECONDS_MAX: i64 = 604_800;
 
 /// Name, allowed values, and whether the value may change later.
 const ATTRIBUTES: [(&str, Allowed, bool); 5] = [
-    (
-        MESSAGE_TYPE,
-        Allowed::Words(&["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"]),
-        true,
-    ),
+    (MESSAGE_TYPE, Allowed::Words(MESSAGE_TYPES), true),
     ("reserve.time", Allowed::Hours, true),
     (DEDUP_WINDOW, Allowed::Window, true),
     // RocketMQ also has BatchCQ and COMPACTION. This broker does not support them, and refuses topics that ask for them.

@@ -15,6 +15,7 @@ use protocol::{RequestCode, perm, topic};
 use serde::{Deserialize, Serialize};
 
 use super::attributes::dedup_window_ms;
+use crate::config::json_file;
 use crate::state::{
     Change, Effect, Keep, Stamp, StateError, Table, TableFile, TableId, as_text, decode, next_version,
     pretty, read_file,
@@ -347,7 +348,14 @@ impl TableFile for TopicTable {
     }
 
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
-        self.replace(text)
+        let differs = self.replace(text)?;
+        // A slave loads its master's text every few seconds.
+        if differs || self.read().revision == 1 {
+            json_file::invalid_message_types(text)
+                .iter()
+                .for_each(|mistake| tracing::warn!("topics.json: {mistake}"));
+        }
+        Ok(differs)
     }
 }
 

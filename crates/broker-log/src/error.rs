@@ -113,6 +113,8 @@ pub enum OperationError {
     Message(#[from] MessageError),
     #[error("{0}")]
     Disk(Arc<DiskError>),
+    #[error("{source}: {reason}")]
+    TableFile { source: Arc<DiskError>, reason: String },
     #[error("cannot create the directory {}: {source}", path.display())]
     ConfigDirectory { path: PathBuf, source: Arc<std::io::Error> },
     #[error("cannot listen on {address}: {source}")]

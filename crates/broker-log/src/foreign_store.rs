@@ -11,7 +11,7 @@ use disk::{Disk, read_whole};
 use raft_log::LogLabel;
 
 use super::error::OperationError;
-use super::raft::DIRECTORY;
+use super::raft::{BACKUP_MARK, DIRECTORY};
 
 /// Where a checkpoint of this broker has its mark, and the prefix of the mark in every version. RocketMQ leaves these bytes zero.
 const MARK_AT: usize = 2048;
@@ -51,12 +51,20 @@ pub enum ForeignStore {
         path.display()
     )]
     OtherReplica { path: PathBuf, found: u64, self_id: String },
+    #[error(
+        "{} marks this store as a backup, which must not join its old group: run mqbroker --beginNewGroup to restore the group from it, or empty the store (docs/operations.md, Back up and restore)",
+        path.display()
+    )]
+    Backup { path: PathBuf },
 }
 
 /// Checks the store that this configuration would open.
 pub(super) fn check(config: &Config, disk: &dyn Disk) -> Result<(), OperationError> {
     let root = config.root_dir();
     let raft = root.join(DIRECTORY);
+    if disk.exists(&raft.join(BACKUP_MARK)) {
+        return Err(ForeignStore::Backup { path: raft.join(BACKUP_MARK) }.into());
+    }
     let label = LogLabel::read(disk, &raft).map_err(|error| OperationError::Raft(error.to_string()))?;
     if let Some(label) = &label {
         return if config.raft.enabled { check_replica(config, raft, label) } else { Ok(()) };

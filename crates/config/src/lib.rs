@@ -7,6 +7,7 @@ mod broker_keys;
 mod delay_levels;
 mod identity;
 mod inert;
+pub mod json_file;
 mod live;
 mod load;
 mod peers;

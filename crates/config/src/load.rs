@@ -127,10 +127,8 @@ impl Config {
 
     /// The key that was probably meant by an unknown one.
     pub fn similar_key(&self, unknown: &str) -> Option<&'static str> {
-        let unknown = unknown.to_lowercase();
-        let keys = self.sections().into_iter().flat_map(|section| section.keys()).map(|key| key.name);
-        let nearest = keys.map(|key| (strsim::osa_distance(&unknown, &key.to_lowercase()), key)).min();
-        nearest.filter(|(edits, _)| *edits <= 3).map(|(_, key)| key)
+        let keys = self.sections().into_iter().flat_map(|section| section.keys());
+        daemon::suggestion::nearest(unknown, keys.map(|key| key.name))
     }
 
     /// Whether a change of this key at run time is for all replicas of a Raft group.

@@ -16,6 +16,7 @@ use crate::config::{Bound, read_file};
 use crate::error::DaemonError;
 use crate::logging::{self, LogTarget};
 use crate::properties::Properties;
+use crate::suggestion::hint;
 
 /// Exit status of a wrong option. Source: RocketMQ 5.3.3 `BrokerStartup` and `NamesrvStartup`, −1.
 pub const EXIT_OPTIONS: u8 = 255;
@@ -109,16 +110,29 @@ pub fn start_logging(directory: &str, name: &str, bound: &Bound) -> Result<(), D
         "" => LogTarget::Stderr,
         directory => LogTarget::file(directory, name),
     })?;
-    for key in &bound.unknown {
-        tracing::warn!(key, "unknown configuration key");
-    }
-    for key in &bound.commented {
-        tracing::warn!(key, "the value includes the # and what follows: put comments on a line of their own");
+    for (key, warning) in warnings(bound) {
+        tracing::warn!(key, "{warning}");
     }
     if !bound.inert.is_empty() {
         tracing::info!(keys = bound.inert.join(" "), "these settings have no effect in Trireme");
     }
     Ok(())
+}
+
+/// Prints the warnings about a configuration on stderr, for `-p` and `-m`, which log nothing.
+pub fn print_warnings(bound: &Bound) {
+    for (key, warning) in warnings(bound) {
+        let _ = writeln!(std::io::stderr(), "warning: {}: {warning}", key.escape_debug());
+    }
+}
+
+/// The keys that are probably mistakes, each with the reason.
+fn warnings(bound: &Bound) -> impl Iterator<Item = (&String, String)> {
+    let unknown = bound.unknown.iter();
+    let unknown = unknown
+        .map(|key| (key, format!("unknown configuration key{}", hint(key, bound.known.iter().copied()))));
+    let comment = "the value includes the # and what follows: put comments on a line of their own";
+    unknown.chain(bound.commented.iter().map(move |key| (key, comment.to_owned())))
 }
 
 /// Prints a line on stdout; a closed stdout is no reason to stop.

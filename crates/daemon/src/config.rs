@@ -244,6 +244,8 @@ pub struct Bound {
     pub set: Vec<String>,
     /// Those of them whose value ends with what looks like a comment: to be named in a warning.
     pub commented: Vec<String>,
+    /// The names of all keys, of which an unknown one may be a misspelling.
+    pub known: Vec<&'static str>,
 }
 
 /// One pass of a properties text over all the structs that it feeds.
@@ -252,13 +254,16 @@ pub struct Binding<'a> {
     properties: &'a Properties,
     set: BTreeSet<String>,
     inert: BTreeSet<String>,
+    commented: Vec<String>,
+    known: Vec<&'static str>,
     wrong: Vec<WrongValue>,
 }
 
 impl<'a> Binding<'a> {
     /// Starts a pass.
     pub fn new(properties: &'a Properties) -> Self {
-        Self { properties, set: BTreeSet::new(), inert: BTreeSet::new(), wrong: Vec::new() }
+        let (set, inert, commented, known, wrong) = Default::default();
+        Self { properties, set, inert, commented, known, wrong }
     }
 
     /// Sets the keys of this struct; wrong values are kept for [`Binding::finish`].
@@ -269,8 +274,14 @@ impl<'a> Binding<'a> {
                 Some(Ok(())) => {}
                 Some(Err(wrong)) => self.wrong.push(wrong),
             }
+            // Java takes comments only in lines of their own. A password, which is not shown, may well contain a `#`.
+            let is_shown = || section.get(key).is_some_and(|shown| shown.contains('#'));
+            if value.contains(" #") || value.contains("\t#") || (value.contains('#') && is_shown()) {
+                self.commented.push(key.to_owned());
+            }
             self.set.insert(key.to_owned());
         }
+        self.known.extend(section.keys().iter().map(|key| key.name));
         self
     }
 
@@ -303,8 +314,8 @@ impl<'a> Binding<'a> {
         let unknown = self.properties.iter().map(|(key, _)| key).filter(|key| !taken(key));
         let unknown = unknown.map(str::to_owned).collect();
         let inert = self.inert.difference(&self.set).cloned().collect();
-        let commented = self.properties.commented().filter(|key| self.set.contains(*key)).map(str::to_owned);
-        Ok(Bound { unknown, inert, commented: commented.collect(), set: self.set.into_iter().collect() })
+        let Self { commented, known, set, .. } = self;
+        Ok(Bound { unknown, inert, commented, known, set: set.into_iter().collect() })
     }
 }
 

@@ -68,7 +68,9 @@ fn a_value_that_swallowed_a_comment_is_named() {
         bind("harbourName=Ostia # by the sea\nswims=true\nzzz=1 # unknown anyway").unwrap();
     assert_eq!(harbour.name, "Ostia # by the sea", "as in Java");
     assert_eq!(bound.commented, ["harbourName"]);
-    assert!(bind("harbourName=Quay#7").unwrap().2.commented.is_empty());
+    assert_eq!(bind("harbourName=Quay#7").unwrap().2.commented, ["harbourName"]);
+    let error = bind("listenPort=7 # ours").unwrap_err().to_string();
+    assert!(error.contains("put comments on a line of their own"), "{error}");
 }
 
 #[test]

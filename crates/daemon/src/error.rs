@@ -39,7 +39,8 @@ pub struct WrongValue {
 
 impl fmt::Display for WrongValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={} (allowed: {})", self.key, self.value, self.allowed)
+        let advice = if self.value.contains('#') { "; put comments on a line of their own" } else { "" };
+        write!(f, "{}={} (allowed: {}{advice})", self.key, self.value, self.allowed)
     }
 }
 

@@ -17,6 +17,7 @@ pub mod process;
 mod properties;
 mod secret;
 mod shutdown;
+pub mod suggestion;
 mod tasks;
 pub mod tls;
 mod trusted_proxies;

@@ -28,7 +28,6 @@ mod running_info;
 mod sending;
 pub mod session;
 pub mod story;
-mod suggestion;
 mod tail;
 mod text;
 mod topic_brokers;
@@ -39,6 +38,7 @@ mod track;
 use std::io::{BufWriter, IsTerminal, Write, stdout};
 use std::process::ExitCode;
 
+use daemon::suggestion;
 pub use error::AdminError;
 pub use produce::queue_of_group;
 use protocol::version;

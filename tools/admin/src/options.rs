@@ -7,8 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use anyhow::Context;
-
-use crate::suggestion::nearest;
+use daemon::suggestion::nearest;
 
 /// Whether an option has to be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

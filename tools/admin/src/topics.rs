@@ -1,5 +1,6 @@
 //! Topics: their configuration at a broker, their lists and order configurations at the name server.
 
+use daemon::suggestion;
 use protocol::body::{TopicConfig, TopicList, TopicStatsTable};
 use protocol::header::{
     CreateTopicRequestHeader, GetKVConfigRequestHeader, GetKVConfigResponseHeader,
@@ -9,7 +10,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, perm, topic};
 
 use crate::error::AdminError;
 use crate::session::Session;
-use crate::{suggestion, text, warn};
+use crate::{text, warn};
 
 /// Where the name server keeps the queues of ordered topics. Source: RocketMQ `NamesrvUtil`.
 pub const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";

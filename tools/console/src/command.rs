@@ -54,6 +54,7 @@ pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn serve(arguments: &Arguments) -> Result<(), ConsoleError> {
     let (config, bound) = load(arguments)?;
     if let Some(important_only) = arguments.options.print() {
+        command::print_warnings(&bound);
         say(config.effective(important_only).to_text().trim_end());
         return Ok(());
     }

@@ -8,6 +8,7 @@
 //!   accepts it.
 //! - A file never refers to messages that the disk does not have.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use protocol::RequestCode;
 use runtime::{Next, Runtime, Wake, Work, Worker, critical};
 use store::MessageStore;
 
-use crate::state::{Base, Change, Effect, Journal, Keep, TableFile, TableId, Tables};
+use crate::state::{Base, Change, Effect, Journal, Keep, StateError, TableFile, TableId, Tables};
 use crate::{LogError, LogOwner, OnApplied, OperationError};
 
 /// The most changes that wait for the file; further ones are refused.
@@ -214,20 +215,38 @@ fn load(disk: &dyn Disk, path: &Path, file: &dyn TableFile) -> Result<Option<Bas
     let is_empty = |path: &Path| {
         disk::read_whole(disk, path).is_ok_and(|text| text.is_none_or(|text| text.trim_ascii().is_empty()))
     };
+    // Why the file itself was refused, or else its backup.
+    let mistake = OnceCell::new();
+    let note = |error: StateError| match error {
+        StateError::Malformed { reason, .. } => drop(mistake.set(reason)),
+        other => drop(mistake.set(other.to_string())),
+    };
     // An empty file may be more than an empty table: a power cut leaves such files where another program wrote them.
     let read = |whole: &[u8]| {
         // Editors on Windows put a byte order mark before what they save.
         let text = whole.strip_prefix(b"\xef\xbb\xbf").unwrap_or(whole);
-        if text.trim_ascii().is_empty() { None } else { file.load(text).ok().map(|_| Base::of(whole)) }
+        if text.trim_ascii().is_empty() {
+            None
+        } else {
+            file.load(text).map_err(note).ok().map(|_| Base::of(whole))
+        }
     };
-    match read_or_bak(disk, path, read) {
-        Ok(base) => Ok(base),
-        Err(_) if is_empty(path) && is_empty(&disk::bak_path(path)) => {
+    let base = read_or_bak(disk, path, read);
+    match (base, mistake.into_inner()) {
+        (Ok(base), None) => Ok(base),
+        (Ok(base), Some(reason)) => {
+            tracing::warn!(path = %path.display(), "{reason}; the previous version of this file is used");
+            Ok(base)
+        }
+        (Err(source @ DiskError::Unreadable { .. }), Some(reason)) => {
+            Err(OperationError::TableFile { source: Arc::new(source), reason })
+        }
+        (Err(_), _) if is_empty(path) && is_empty(&disk::bak_path(path)) => {
             // RocketMQ writes such files when it is killed during its first start, and accepts them.
             tracing::warn!(path = %path.display(), "this file and its backup are empty; starting with an empty table");
             Ok(None)
         }
-        Err(error) => Err(OperationError::Disk(Arc::new(error))),
+        (Err(error), _) => Err(OperationError::Disk(Arc::new(error))),
     }
 }
 

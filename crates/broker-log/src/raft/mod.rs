@@ -38,6 +38,7 @@ pub use group_view::Failover;
 pub use integrity::{IntegrityStatus, Standing};
 pub use leader_state::{Inside, Staying};
 pub use legacy_format::{LegacyCommand, LegacyState};
+pub(crate) use new_group::BACKUP_MARK;
 pub use new_group::begin_new_group;
 pub(crate) use replica::DIRECTORY;
 pub use replica::RaftReplica;

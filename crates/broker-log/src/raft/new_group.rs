@@ -13,6 +13,9 @@ use super::replica::{DIRECTORY, members};
 use super::start_log::LogParts;
 use crate::OperationError;
 
+/// The file in Raft's directory by which `mqadmin backup` marks a copy.
+pub(crate) const BACKUP_MARK: &str = "backup";
+
 /// Prepares the store of this configuration, which must not be in use. Returns the number of entries that the new group begins
 /// with.
 pub fn begin_new_group(
@@ -56,5 +59,11 @@ pub fn begin_new_group(
     drop(held);
     bring_up_to_date(&parts, legacy_format)?;
     let _held = lock()?;
-    parts.begin_new_group()
+    let entries = parts.begin_new_group()?;
+    let mark = parts.directory.join(BACKUP_MARK);
+    if disk.exists(&mark) {
+        let removed = disk.remove(&mark).and_then(|()| disk.sync_dir(&parts.directory));
+        removed.map_err(|error| failed(DiskError::io("remove", &mark, error)))?;
+    }
+    Ok(entries)
 }

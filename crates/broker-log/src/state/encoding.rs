@@ -21,8 +21,7 @@ pub fn decode<T: DeserializeOwned>(table: TableId, bytes: &[u8]) -> Result<T, St
 
 /// Parses one of RocketMQ's files.
 pub fn read_file<T: Json>(table: TableId, text: &[u8]) -> Result<T, StateError> {
-    T::from_json(text)
-        .map_err(|error| StateError::Malformed { table: table.number(), reason: error.to_string() })
+    config::json_file::read(text).map_err(|reason| StateError::Malformed { table: table.number(), reason })
 }
 
 /// Encodes one of RocketMQ's bodies inside a change as the text that RocketMQ itself writes.

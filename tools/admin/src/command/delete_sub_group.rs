@@ -1,5 +1,6 @@
 //! `deleteSubGroup`: deletes a consumer group, with `-c` its retry and dead letter topics too.
 
+use daemon::suggestion;
 use protocol::body::SubscriptionGroupWrapper;
 use protocol::header::DeleteSubscriptionGroupRequestHeader;
 use protocol::{RemotingCommand, RequestCode, topic};
@@ -7,7 +8,7 @@ use protocol::{RemotingCommand, RequestCode, topic};
 use super::delete_topic;
 use crate::call::{Call, Command};
 use crate::options::Opt;
-use crate::{suggestion, warn};
+use crate::warn;
 
 pub(crate) const COMMAND: Command = Command {
     name: "deleteSubGroup",

@@ -1,10 +1,11 @@
 //! `updateNamesrvConfig`: changes one key of every name server.
 
+use daemon::suggestion;
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::call::{Call, Command};
 use crate::options::Opt;
-use crate::{suggestion, text, warn};
+use crate::{text, warn};
 
 pub(crate) const COMMAND: Command = Command {
     name: "updateNamesrvConfig",

@@ -1,8 +1,8 @@
 //! `updateTopicList`: creates or changes the topics that a file lists.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
+use config::json_file;
 use protocol::body::{Body, CreateTopicListRequestBody, TopicConfig, TopicConfigSerializeWrapper};
-use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::call::{Call, Command};
@@ -22,7 +22,11 @@ pub(crate) const COMMAND: Command = Command {
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let path = call.given.need("f");
     let text = std::fs::read(path).with_context(|| format!("reading {path}"))?;
-    let topic_config_list = topics(&text).with_context(|| format!("{path} is not a JSON list of topics"))?;
+    let topic_config_list =
+        topics(&text).map_err(|reason| anyhow!("{path} is not a JSON list of topics: {reason}"))?;
+    json_file::invalid_message_types(&text)
+        .iter()
+        .for_each(|mistake| crate::warn(&format!("{path}: {mistake}")));
     if topic_config_list.is_empty() {
         bail!("{path} lists no topic");
     }
@@ -39,11 +43,11 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn topics(text: &[u8]) -> anyhow::Result<Vec<TopicConfig>> {
+fn topics(text: &[u8]) -> Result<Vec<TopicConfig>, String> {
     if !text.trim_ascii_start().starts_with(b"{") {
-        return Ok(Vec::from_json(text)?);
+        return json_file::read(text);
     }
-    let exported = TopicConfigSerializeWrapper::from_json(text)?.topic_config_table.into_values();
+    let exported = json_file::read::<TopicConfigSerializeWrapper>(text)?.topic_config_table.into_values();
     // Brokers expect the name of a new attribute with a `+`. Source: RocketMQ `AttributeUtil.alterCurrentAttributes`.
     Ok(exported.map(|topic| TopicConfig { attributes: added(&topic), ..topic }).collect())
 }

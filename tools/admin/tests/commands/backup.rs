@@ -102,6 +102,9 @@ fn restore(terminal: &mut Terminal, backup: &str, settings: &[(&str, &str)]) {
     );
     let config = terminal.config("a", settings);
     if config.get("dLegerSelfId").is_some() {
+        let start = broker::Start::new(broker::Config::parse(&config).unwrap().0);
+        let refusal = terminal.runtime.block_on(async { broker::Broker::start(start).await }).err().unwrap();
+        assert!(refusal.to_string().contains("--beginNewGroup"), "{refusal}");
         let options = config.iter().map(|(key, value)| format!("--set={key}={value}"));
         let words = ["mqbroker", "--beginNewGroup"].map(str::to_owned).into_iter().chain(options);
         assert_eq!(broker::run_command(words.map(OsString::from)), ExitCode::SUCCESS);

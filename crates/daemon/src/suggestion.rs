@@ -1,7 +1,7 @@
 //! The name that an operator probably meant. Pure.
 
 /// The candidate that differs from `typed` by a few characters, or else the shortest that contains it.
-pub(crate) fn nearest<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let typed = typed.to_lowercase();
     let edits_max = (typed.chars().count() / 3).clamp(1, 3);
     let ranked = candidates.into_iter().filter_map(|candidate| {
@@ -13,7 +13,7 @@ pub(crate) fn nearest<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a 
 }
 
 /// The end of an error's text that names the nearest candidate; empty without one.
-pub(crate) fn hint<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+pub fn hint<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     let others = candidates.into_iter().filter(|candidate| *candidate != typed);
     nearest(typed, others).map(|name| format!("; did you mean {name}?")).unwrap_or_default()
 }

@@ -1,0 +1,120 @@
+//! Names the line and column of a mistake in a JSON file that an operator may have edited, such as `topics.json`. Pure.
+
+use protocol::BodyError;
+use protocol::json::Json;
+use protocol::topic::MESSAGE_TYPE;
+
+/// The values of a topic's `message.type`.
+pub const MESSAGE_TYPES: &[&str] =
+    &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"];
+
+/// Parses a file. The error says where the mistake is, as far as that is known.
+pub fn read<T: Json>(text: &[u8]) -> Result<T, String> {
+    T::from_json(text).map_err(|error| match error {
+        BodyError::Syntax { at } => format!("malformed JSON at {}", Position::START.advanced(text, at)),
+        BodyError::Member { member, .. } => match wrong_member::<T>(text, member, &error) {
+            Some(at) => format!("{error} at {}", Position::START.advanced(text, at)),
+            None => error.to_string(),
+        },
+        _ => error.to_string(),
+    })
+}
+
+/// A sentence for each `message.type` in a file of topics that has no valid value.
+pub fn invalid_message_types(text: &[u8]) -> Vec<String> {
+    let (mut invalid, mut position) = (Vec::new(), Position::START);
+    // Requests write a `+` before the name, or a `-` to remove it.
+    for at in occurrences(text, &format!("{MESSAGE_TYPE}\"")) {
+        let Some(rest) = text[at + MESSAGE_TYPE.len() + 1..].trim_ascii_start().strip_prefix(b":") else {
+            continue;
+        };
+        let rest = rest.trim_ascii_start();
+        let value =
+            rest[..rest.len().min(64)].split(|byte| b",}\n".contains(byte)).next().unwrap_or_default();
+        let value = String::from_utf8_lossy(value.trim_ascii_end());
+        if !text[..at].ends_with(b"-") && !MESSAGE_TYPES.contains(&value.trim_matches('"')) {
+            position = position.advanced(text, text.len() - rest.len());
+            invalid.push(format!(
+                "invalid {MESSAGE_TYPE} {value} at {position}: expected one of {}",
+                MESSAGE_TYPES.join(", ")
+            ));
+        }
+    }
+    invalid
+}
+
+/// Where the member is whose value caused the error: the first that causes it while all later ones of its name are renamed.
+fn wrong_member<T: Json>(text: &[u8], member: &str, error: &BodyError) -> Option<usize> {
+    let all: Vec<usize> = occurrences(text, &format!("\"{member}\"")).collect();
+    let first = all.partition_point(|last| {
+        let mut renamed = text.to_vec();
+        all.iter().filter(|at| *at > last).for_each(|at| renamed[at + 1] = b'_');
+        T::from_json(&renamed).err().as_ref() != Some(error)
+    });
+    all.get(first).copied()
+}
+
+fn occurrences(text: &[u8], word: &str) -> impl Iterator<Item = usize> {
+    text.windows(word.len())
+        .enumerate()
+        .filter(move |(_, window)| *window == word.as_bytes())
+        .map(|(at, _)| at)
+}
+
+/// A byte of a text, with its line and column as editors count them.
+#[derive(Clone, Copy)]
+struct Position {
+    at: usize,
+    line: usize,
+    column: usize,
+}
+
+impl Position {
+    const START: Self = Self { at: 0, line: 1, column: 1 };
+
+    /// The position of a later byte.
+    fn advanced(self, text: &[u8], at: usize) -> Self {
+        text[self.at..at.min(text.len())].iter().fold(Self { at, ..self }, |position, byte| match byte {
+            b'\n' => Self { line: position.line + 1, column: 1, ..position },
+            // These continue a character in UTF-8.
+            0x80..=0xBF => position,
+            _ => Self { column: position.column + 1, ..position },
+        })
+    }
+}
+
+impl std::fmt::Display for Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "line {}, column {}", self.line, self.column)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::body::TopicConfig;
+
+    use super::*;
+
+    #[test]
+    fn a_mistake_is_named_with_its_line_and_column() {
+        for (text, position) in [
+            ("[\n{\"topicName\":\"ä\" ?}]", "line 2, column 18"),
+            ("[{\"perm\":6},\n {\"perm\":\"x\"},\n {\"perm\":6}]", "line 2, column 3"),
+            ("[\n", "line 2, column 1"),
+        ] {
+            let error = read::<Vec<TopicConfig>>(text.as_bytes()).unwrap_err();
+            assert!(error.ends_with(position), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn only_invalid_message_types_are_named() {
+        let text = "{\"message.type\":\"FIFO\"},{\"-message.type\":\"\"}\n{\"+message.type\": \"fifo\"}";
+        let invalid = invalid_message_types(text.as_bytes());
+        assert_eq!(invalid.len(), 1);
+        assert!(
+            invalid[0].starts_with("invalid message.type \"fifo\" at line 2, column 19: "),
+            "{invalid:?}"
+        );
+    }
+}
