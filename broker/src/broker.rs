@@ -123,6 +123,7 @@ impl Broker {
                     topics: Arc::clone(&parts.topics),
                     log: Arc::clone(&parts.log),
                     barrier: Arc::clone(&parts.registration),
+                    stats: Arc::clone(&parts.stats),
                     network,
                     runtime,
                 },

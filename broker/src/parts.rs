@@ -252,14 +252,15 @@ impl BrokerParts {
         })
         .await?;
         let accounts = accounts.filter(|_| config.get().auth.acl_enable);
+        let stats = Arc::new(Stats::new(&identity.cluster));
         let guard_parts = GuardParts {
             users: Arc::clone(&users),
             policies: Arc::clone(&policies),
             accounts: accounts.clone(),
+            stats: Arc::clone(&stats),
             runtime: runtime.clone(),
         };
         let guard = AuthGuard::new(&config.get(), guard_parts);
-        let stats = Arc::new(Stats::new(&identity.cluster));
         let clients =
             Clients::new(Arc::clone(&groups), Arc::clone(&config), Arc::clone(&stats), runtime.clone());
         let writer = MessageWriter {

@@ -10,6 +10,7 @@ mod config;
 mod error;
 mod guard;
 mod kv_config;
+mod lost_brokers;
 mod metrics;
 mod name_server;
 mod reachability;

@@ -6,6 +6,8 @@
 
 use std::time::Instant;
 
+use protocol::perm;
+
 use crate::route_table::{BrokerAddress, MinIdChange, RouteTable};
 
 /// The brokers that left, and the consequences.
@@ -17,6 +19,8 @@ pub struct Removal {
     pub connections: Vec<u64>,
     /// Broker names whose smallest id is gone.
     pub min_id_changes: Vec<MinIdChange>,
+    /// Broker names that are gone although they were not drained, with their last address.
+    pub lost: Vec<(String, String)>,
 }
 
 impl RouteTable {
@@ -47,12 +51,22 @@ impl RouteTable {
         for broker in brokers {
             let Some(live) = self.live.remove(&broker) else { continue };
             removal.connections.push(live.connection);
+            if self.is_last_writable(&live.broker_name, &broker) {
+                removal.lost.push((live.broker_name.clone(), broker.address.clone()));
+            }
             removal.min_id_changes.extend(self.remove_address(&live.broker_name, &broker));
             removal.gone.push(broker);
         }
         removal.connections.sort_unstable();
         removal.connections.dedup();
         removal
+    }
+
+    /// Whether this is the only process of a broker name, and producers may send to that name.
+    fn is_last_writable(&self, broker_name: &str, process: &BrokerAddress) -> bool {
+        let mut queues = self.topics.values().filter_map(|topic| topic.queues.get(broker_name));
+        self.brokers.get(broker_name).is_some_and(|broker| broker.addresses.values().eq([&process.address]))
+            && queues.any(|queues| perm::is_writable(queues.perm))
     }
 
     /// Removes an address from its broker name, with everything that depended on it.

@@ -104,7 +104,7 @@ fn dispatch(state: &Arc<State>, request: &Request<'_>) -> Option<Answer> {
         Some(RequestCode::BrokerHeartbeat) => brokers::heartbeat(state, command),
         Some(RequestCode::QueryDataVersion) => brokers::query_data_version(state, command),
         Some(RequestCode::GetBrokerMemberGroup) => brokers::member_group(state, command),
-        Some(RequestCode::GetBrokerClusterInfo) => clients::cluster_info(state),
+        Some(RequestCode::GetBrokerClusterInfo) => clients::cluster_info(state, command),
         Some(RequestCode::GetAllTopicListFromNameServer) => clients::all_topics(state),
         Some(RequestCode::GetTopicsByCluster) => clients::topics_of_cluster(state, command),
         Some(RequestCode::GetSystemTopicListFromNs) => clients::system_topics(state),

@@ -20,6 +20,7 @@ use crate::config::Config;
 use crate::error::NamesrvError;
 use crate::guard::Guard;
 use crate::kv_config::{self, KvConfig};
+use crate::lost_brokers::LostBrokers;
 use crate::metrics::Counters;
 use crate::reachability::Reachability;
 use crate::removal::Removal;
@@ -41,6 +42,7 @@ pub(crate) struct State {
     pub(crate) guard: Guard,
     pub(crate) table: RwLock<RouteTable>,
     pub(crate) cache: Mutex<RouteCache>,
+    pub(crate) lost: Mutex<LostBrokers>,
     pub(crate) kv: RwLock<KvConfig>,
     /// The one thread that writes the name server's two small files, so that no socket waits for a disk.
     pub(crate) file_jobs: Pool,
@@ -66,6 +68,7 @@ impl State {
             guard: Guard::new(&config.guard),
             table: RwLock::new(RouteTable::new(config.route_rules())),
             cache: Mutex::default(),
+            lost: Mutex::default(),
             kv: RwLock::new(kv),
             file_jobs: Pool::start(runtime, "namesrv-files", FILE_JOBS).map_err(NamesrvError::Thread)?,
             disk,
@@ -113,6 +116,9 @@ impl State {
     pub(crate) fn after_removal(&self, removal: &Removal, why: &str) {
         for broker in &removal.gone {
             tracing::info!(cluster = broker.cluster, address = broker.address, "broker unregistered: {why}");
+        }
+        for (name, address) in &removal.lost {
+            self.lost.lock().add(name, address, self.runtime.now());
         }
         removal.min_id_changes.iter().for_each(|change| self.notify_members(change));
     }

@@ -5,6 +5,7 @@ mod config;
 mod consumer_groups;
 mod consumer_lag;
 mod consumer_offsets;
+mod diagnostics;
 mod message_delays;
 mod message_states;
 mod offset_reset;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use protocol::RequestCode;
 
+pub(crate) use self::diagnostics::{sample_machine, sample_queues};
 pub(crate) use self::shared_config::follow as follow_shared_config;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Row, Run, header_fields};
@@ -30,8 +32,9 @@ pub(crate) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
         consumer_offsets::rows(parts),
         offset_reset::rows(parts),
         consumer_lag::rows(parts),
-        message_states::rows(parts),
+        diagnostics::rows(parts),
         message_delays::rows(parts),
+        message_states::rows(parts),
         raft::rows(parts),
     ];
     let of_administrators = of_subjects.into_iter().flatten().chain(of_broker(parts));

@@ -13,6 +13,7 @@ use runtime::Runtime;
 use tokio::sync::oneshot;
 
 use super::consumers::{ConsumerGroup, ConsumerSettings};
+use super::members::Filters;
 use super::registry::{Client, ClientRegistry, Registered, RegistryLimits};
 use crate::config::LiveConfig;
 use crate::consumer_group::GroupTable;
@@ -129,8 +130,11 @@ impl Clients {
             consume_from_where: consumer.consume_from_where,
         };
         let group = consumer.group_name;
+        // A relayed consumer may have got its group's subscriptions in place of its own.
+        let own = client.channel.rebalances().then(|| Filters::of(&consumer.subscription_data_set));
         let outcome =
             self.registry.write().register_consumer(&group, settings, consumer.subscription_data_set, client);
+        own.into_iter().for_each(|filters| self.describe(&group, client.connection_id, filters));
         match outcome {
             Registered::Known => {}
             Registered::Full => return Err(self.full("consumer groups")),
@@ -148,6 +152,11 @@ impl Clients {
         Ok(())
     }
 
+    /// Records a member's own filters.
+    pub(super) fn describe(&self, group: &str, connection_id: u64, filters: Filters) {
+        self.registry.write().describe(group, connection_id, filters);
+    }
+
     /// Asks a client for the subscriptions of its group: it has a newer one than in its last heartbeat, and may send the next
     /// heartbeat only after 30 s.
     pub(crate) async fn ask_subscriptions(&self, group: &str, channel: &dyn ClientChannel) {
@@ -158,7 +167,10 @@ impl Clients {
         channel.ask(command, SUBSCRIPTIONS_WITHIN, Box::new(move |outcome| drop(sender.send(outcome))));
         let answer = receiver.await.ok().and_then(Result::ok);
         match answer.and_then(|answer| ConsumerRunningInfo::decode(&answer.body).ok()) {
-            Some(info) => self.registry.write().subscribe(group, info.subscription_set),
+            Some(info) => {
+                self.describe(group, channel.id(), Filters::of(&info.subscription_set));
+                self.registry.write().subscribe(group, info.subscription_set);
+            }
             None => {
                 tracing::debug!(group, peer = %channel.peer(), "a consumer did not say what it subscribes to")
             }

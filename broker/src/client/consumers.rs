@@ -3,6 +3,7 @@
 //! Always true: a group exists only while it has a member. Its subscriptions are those of the last heartbeat with any,
 //! of whichever member (the members of a group must agree, as in RocketMQ).
 
+use super::members::{Filters, Member};
 use super::registry::Client;
 use super::subscription::Subscription;
 use protocol::body::{ConsumeFromWhere, ConsumeType, ConsumerRunningInfo, MessageModel, SubscriptionData};
@@ -28,18 +29,31 @@ pub struct ConsumerGroup<C> {
     /// Its subscriptions, by topic.
     pub subscriptions: BTreeMap<Box<str>, Arc<Subscription>>,
     pub(crate) members: HashMap<u64, Client<C>>,
+    /// What each of them has said about itself, by connection.
+    pub(super) own: BTreeMap<u64, Member>,
     /// The approximate memory of the subscriptions.
     pub(crate) bytes: usize,
 }
 
 impl<C: Clone> ConsumerGroup<C> {
     pub(crate) fn new(settings: ConsumerSettings) -> Self {
-        Self { settings, subscriptions: BTreeMap::new(), members: HashMap::new(), bytes: 0 }
+        Self {
+            settings,
+            subscriptions: BTreeMap::new(),
+            members: HashMap::new(),
+            own: BTreeMap::new(),
+            bytes: 0,
+        }
     }
 
     /// The clients of the group.
     pub fn members(&self) -> impl Iterator<Item = &Client<C>> {
         self.members.values()
+    }
+
+    /// The clients of the group, with what each has said about itself.
+    pub(crate) fn described(&self) -> impl Iterator<Item = (&Client<C>, &Member)> {
+        self.own.iter().filter_map(|(connection, member)| Some((self.members.get(connection)?, member)))
     }
 
     /// The ids of its clients, each once.
@@ -65,6 +79,8 @@ impl<C: Clone> ConsumerGroup<C> {
     /// Adds or renews a member; returns whether it is new.
     pub(crate) fn join(&mut self, client: &Client<C>, settings: ConsumerSettings) -> bool {
         self.settings = settings;
+        let new = || Member { joined_ms: client.last_heartbeat_ms, settings, filters: Filters::default() };
+        self.own.entry(client.connection_id).or_insert_with(new).settings = settings;
         self.members.insert(client.connection_id, client.clone()).is_none()
     }
 

@@ -9,6 +9,7 @@ mod limits;
 mod lists;
 mod lock_requests;
 mod mailboxes;
+mod members;
 mod offset_requests;
 mod order_locks;
 mod producers;

@@ -121,6 +121,13 @@ impl OrderLocks {
         lock.is_some_and(|lock| &*lock.client == client && lock.is_live(now_ms))
     }
 
+    /// The client that owns the queue now.
+    pub(crate) fn owner(&self, group: &str, queue: &LockQueue, now_ms: i64) -> Option<String> {
+        let locks = self.locks.lock();
+        let lock = locks.groups.get(group)?.get(queue)?;
+        lock.is_live(now_ms).then(|| lock.client.to_string())
+    }
+
     /// The number of a client's locks, including expired ones until the next sweep.
     pub(crate) fn held_by(&self, client: &str) -> usize {
         self.locks.lock().clients.0.get(client).copied().unwrap_or(0)

@@ -6,6 +6,7 @@
 use super::consumers::{ConsumerGroup, ConsumerSettings};
 use super::departed::{DepartedGroup, DepartedGroups};
 use super::limits::bytes_of;
+use super::members::Filters;
 use super::producers::Producers;
 use super::subscription::Subscription;
 use super::wanted::Wanted;
@@ -118,6 +119,8 @@ pub struct ClientRegistry<C = Arc<dyn ClientChannel>> {
     limits: RegistryLimits,
     /// Bytes of the subscriptions of all groups.
     bytes: usize,
+    /// Bytes of the members' own filters, which may be a quarter of the limit for those.
+    filter_bytes: usize,
 }
 
 impl<C: Clone> ClientRegistry<C> {
@@ -130,6 +133,7 @@ impl<C: Clone> ClientRegistry<C> {
             connections: HashMap::new(),
             limits,
             bytes: 0,
+            filter_bytes: 0,
         }
     }
 
@@ -214,6 +218,16 @@ impl<C: Clone> ClientRegistry<C> {
         if self.fits(group, &subscriptions) {
             self.replace(group, subscriptions);
         }
+    }
+
+    /// Records a member's own filters. Beyond the limit they count as unknown.
+    pub(super) fn describe(&mut self, group: &str, connection_id: u64, filters: Filters) {
+        let member = self.consumers.get_mut(group).and_then(|group| group.own.get_mut(&connection_id));
+        let Some(member) = member else { return };
+        let others = self.filter_bytes - member.filters.bytes();
+        let fits = others + filters.bytes() <= self.limits.bytes / 4;
+        member.filters = if fits { filters } else { Filters::default() };
+        self.filter_bytes = others + member.filters.bytes();
     }
 
     /// Removes a producer from its group.
@@ -349,6 +363,7 @@ impl<C: Clone> ClientRegistry<C> {
     fn leave(&mut self, group: &str, connection_id: u64) -> bool {
         let Some(members) = self.consumers.get_mut(group) else { return false };
         let was_there = members.members.remove(&connection_id).is_some();
+        self.filter_bytes -= members.own.remove(&connection_id).map_or(0, |member| member.filters.bytes());
         if members.members.is_empty() {
             self.bytes -= members.bytes;
             let (settings, bytes) = (members.settings, members.bytes);

@@ -17,6 +17,7 @@ use runtime::Runtime;
 
 use super::clients::{Clients, Sender};
 use super::mailboxes::{Mailboxes, fail};
+use super::members::Filters;
 use super::relay::{self, ClientEvent, ClientReport, StreamLocation};
 use crate::error::BrokerError;
 use crate::request::{ClientChannel, OnAnswered, Request};
@@ -136,13 +137,19 @@ impl RelayedClients {
             let command = RemotingCommand::request(RequestCode::RelayHeartbeat).with_body(topics.encode());
             client.send_confirmed(command, Box::new(|| ()));
         }
+        let known =
+            data.consumer_data_set.iter().filter(|consumer| !consumer.subscription_data_set.is_empty());
+        let own: Vec<_> =
+            known.map(|one| (one.group_name.clone(), Filters::of(&one.subscription_data_set))).collect();
         data.consumer_data_set.iter_mut().for_each(|consumer| self.clients.share_subscriptions(consumer));
-        if !is_alive {
-            return Ok(());
+        let number = client.number;
+        if is_alive {
+            let (language, version) = (request.command.language, request.command.version);
+            let user = Arc::clone(&client.key.0);
+            self.clients.register(Sender { channel: client, user, language, version }, data, true)?;
         }
-        let (language, version) = (request.command.language, request.command.version);
-        let user = Arc::clone(&client.key.0);
-        self.clients.register(Sender { channel: client, user, language, version }, data, true)
+        own.into_iter().for_each(|(group, filters)| self.clients.describe(&group, number, filters));
+        Ok(())
     }
 
     /// A client, and whether it is new.

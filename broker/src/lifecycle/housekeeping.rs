@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use daemon::Tasks;
 
+use crate::admin::{sample_machine, sample_queues};
 use crate::parts::BrokerParts;
 use crate::stats::{Counts, Span, Totals, disk_watch};
 
@@ -48,7 +49,13 @@ async fn keep_sampling(parts: Arc<BrokerParts>, span: Span) {
     loop {
         tokio::time::sleep(span.period()).await;
         let sampled = Arc::clone(&parts);
-        parts.runtime.blocking(move || sampled.stats.sample(span, sampled.runtime.unix_ms())).await;
+        let sample = move || {
+            sampled.stats.sample(span, sampled.runtime.unix_ms());
+            if span == Span::Minute {
+                sample_queues(&sampled);
+            }
+        };
+        parts.runtime.blocking(sample).await;
     }
 }
 
@@ -67,4 +74,5 @@ fn sample_rates(parts: &BrokerParts) {
     parts.stats.throughput.sample(now_ms, counts);
     let totals = Totals { put: figures.put_messages, got: figures.get_messages };
     parts.stats.day_totals.lock().tick(now_ms, totals);
+    sample_machine(parts, &figures);
 }

@@ -19,6 +19,7 @@ use runtime::Runtime;
 use super::body::{Encoded, RegistrationBody, Standing};
 use crate::config::{Identity, LiveConfig};
 use crate::log::{BrokerLog, Registration};
+use crate::stats::Stats;
 use crate::topic::{RegistrationBarrier, TopicTable};
 
 /// Topic changes within this time share one registration.
@@ -47,6 +48,7 @@ pub(crate) struct RegistrarParts {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) barrier: Arc<RegistrationBarrier>,
+    pub(crate) stats: Arc<Stats>,
     pub(crate) network: Network,
     pub(crate) runtime: Runtime,
 }
@@ -142,7 +144,7 @@ impl Registrar {
         self.unregister(server).await;
     }
 
-    /// Logs one line when a name server becomes unreachable, and one when that ends.
+    /// Logs and records when a name server becomes unreachable, and when that ends.
     fn log_reachability(
         &self,
         server: &str,
@@ -150,14 +152,17 @@ impl Registrar {
         silent_since: &mut Option<Instant>,
     ) {
         let now = self.parts.runtime.now();
+        let failing = &self.parts.stats.history.failing_name_servers;
         match (registered, *silent_since) {
             (Err(error), None) => {
                 tracing::warn!(server, %error, "registration at name server failed; retrying every {RETRY:?}");
+                failing.lock().insert(server.to_owned(), (self.parts.runtime.unix_ms(), error.to_string()));
                 *silent_since = Some(now);
             }
             (Ok(()), Some(since)) => {
                 let seconds = now.saturating_duration_since(since).as_secs();
                 tracing::info!(server, seconds, "registered at this name server again");
+                failing.lock().remove(server);
                 *silent_since = None;
             }
             (Ok(()), None) | (Err(_), Some(_)) => {}

@@ -152,6 +152,11 @@ impl Deliveries {
         self.open.range(offset..).map(|(offset, delivery)| (*offset, *delivery))
     }
 
+    /// The number of open messages.
+    pub(super) fn open_count(&self) -> usize {
+        self.open.len()
+    }
+
     /// Whether no message is open, and no pop reads any.
     pub(super) fn is_idle(&self) -> bool {
         self.open.is_empty() && self.ahead.is_empty() && !self.is_read

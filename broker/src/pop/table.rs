@@ -117,7 +117,7 @@ impl PopTable {
     }
 
     /// Whether the group has popped from the topic since this broker leads.
-    pub(super) fn is_popped(&self, group: &str, topic: &str) -> bool {
+    pub(crate) fn is_popped(&self, group: &str, topic: &str) -> bool {
         self.live.read().groups.get(group).is_some_and(|topics| topics.contains_key(topic))
     }
 

@@ -4,6 +4,7 @@ mod counters;
 mod day_totals;
 mod disk_forecast;
 pub(crate) mod disk_watch;
+pub(crate) mod history;
 mod item;
 mod names;
 mod put_latency;
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use history::History;
 use queue_puts::{PutsByQueue, TOGETHER};
 
 /// The number of queues whose counters a topic holds directly. Counters of further queues are looked up by name, so that a topic
@@ -56,6 +58,8 @@ pub struct Stats {
     pub put_latency: PutLatency,
     /// Totals by day.
     pub day_totals: Mutex<DayTotals>,
+    /// What diagnostics remember.
+    pub(crate) history: History,
 }
 
 impl Stats {
@@ -72,6 +76,7 @@ impl Stats {
             throughput: Throughput::default(),
             put_latency: PutLatency::default(),
             day_totals: Mutex::default(),
+            history: History::default(),
         }
     }
 

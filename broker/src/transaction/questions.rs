@@ -98,7 +98,7 @@ impl Questions {
     }
 
     /// The groups with a producer that this broker can send checks to.
-    pub(super) fn reachable_groups(&self) -> Vec<String> {
+    pub(crate) fn reachable_groups(&self) -> Vec<String> {
         let clients = self.clients.read();
         let mut groups = clients.producer_groups();
         groups.retain(|group| {

@@ -274,7 +274,7 @@ impl TransactionTable {
     }
 
     /// The first open half messages from `offset` on.
-    pub(super) fn open_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
+    pub(crate) fn open_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
         self.state.lock().halves.open_from(offset, count_max)
     }
 

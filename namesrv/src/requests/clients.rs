@@ -1,5 +1,6 @@
 //! Requests of clients and tools: routes, the cluster, lists of topics.
 
+use diagnostics::LOST_BROKERS;
 use protocol::body::{STANDARD_JSON_VERSION, TopicList, TopicRouteData};
 use protocol::header::{GetRouteInfoRequestHeader, GetTopicsByClusterRequestHeader};
 use protocol::json::{Dialect, Json};
@@ -77,9 +78,14 @@ fn order_conf(state: &State, topic: &str) -> Option<String> {
     shown.then(|| state.kv.read().get(ORDER_TOPIC_CONFIG, topic).map(str::to_owned)).flatten()
 }
 
-pub(super) fn cluster_info(state: &State) -> Answer {
+pub(super) fn cluster_info(state: &State, command: &RemotingCommand) -> Answer {
     let info = state.table.read().cluster_info();
-    Ok(success().with_body(info.to_json()))
+    let response = success().with_body(info.to_json());
+    if !command.ext_fields.contains(LOST_BROKERS) {
+        return Ok(response);
+    }
+    let lost = serde_json::to_string(&state.lost.lock().recent(state.runtime.now()));
+    Ok(response.with_ext(LOST_BROKERS, &lost.expect("the keys are texts")))
 }
 
 pub(super) fn all_topics(state: &State) -> Answer {

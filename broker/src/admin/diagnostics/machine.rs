@@ -1,0 +1,164 @@
+//! Diagnostics of this process: replication, the disk and certificates.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use diagnostics::{Certificate, Disk, Replication};
+use net::Identity;
+use protocol::body::RaftStatusBody;
+use store::Figures;
+
+use crate::config::{BrokerRole, FlushDiskType};
+use crate::error::BrokerError;
+use crate::parts::BrokerParts;
+use crate::request::signed;
+use crate::stats::disk_watch::time_until_full;
+use crate::stats::history::{Condition, MachineHistory};
+
+/// The samples of the disk that are kept, one a second.
+const DISK_SAMPLES: usize = 30;
+/// A write or sync that has waited this long at a sample is slow.
+const SLOW_MS: i64 = 100;
+/// With a longer flush interval, bytes that are unflushed after a second say nothing about the disk.
+const FLUSH_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// Samples replication and the disk; due every second.
+pub(crate) fn sample(parts: &BrokerParts, figures: &Figures) {
+    let (mut history, now_ms) = (parts.stats.history.machine.lock(), parts.runtime.unix_ms());
+    let mut waited = figures.append_stalled;
+    let conditions = if let Some(replica) = parts.log.replica() {
+        let pace = replica.raft_log().sync_pace();
+        waited = waited.max(pace.runs_for).max(pace.slow_for);
+        for (reason, count) in replica.gave_away_for().into_iter().filter(|(_, count)| *count > 0) {
+            if history.unhealthy.get(reason).is_none_or(|(known, _)| *known < count) {
+                history.unhealthy.insert(reason, (count, now_ms));
+            }
+        }
+        raft_conditions(&replica.status(), &mut history)
+    } else {
+        let config = parts.config.get();
+        let flushes_often = config.store.flush_disk_type == FlushDiskType::SyncFlush
+            || config.store.flush_interval.duration() <= FLUSH_INTERVAL_MAX;
+        if flushes_often && parts.store.flushed() < history.log_end {
+            waited = waited.max(Duration::from_secs(1) - FLUSH_INTERVAL_MAX);
+        }
+        classic_conditions(parts, &mut history)
+    };
+    let since = |condition: Condition| {
+        let since_ms = history.conditions.get(&condition).copied().unwrap_or(now_ms);
+        (condition, since_ms)
+    };
+    history.conditions = conditions.into_iter().map(since).collect();
+    history.log_end = figures.commit_log_max;
+    if history.disk_waits_ms.len() == DISK_SAMPLES {
+        history.disk_waits_ms.pop_front();
+    }
+    history.disk_waits_ms.push_back(ms(waited));
+}
+
+fn raft_conditions(status: &RaftStatusBody, history: &mut MachineHistory) -> Vec<Condition> {
+    let last_before = std::mem::replace(&mut history.last_index, status.last);
+    let mut conditions = Vec::new();
+    if status.leader.is_empty() || (status.leader == status.node && !status.ready) {
+        conditions.push(Condition::Leaderless);
+    }
+    for peer in status.peers.iter().filter(|peer| peer.node != status.node) {
+        match peer.alive.as_str() {
+            "no" => conditions.push(Condition::Down(peer.node.clone())),
+            "yes" if peer.matched < last_before => conditions.push(Condition::Behind(peer.node.clone())),
+            _ => {}
+        }
+    }
+    conditions
+}
+
+fn classic_conditions(parts: &BrokerParts, history: &mut MachineHistory) -> Vec<Condition> {
+    let status = parts.log.ha_status();
+    if !status.master {
+        let is_connected = status.ha_client_runtime_info.activated == Some(true);
+        return Vec::from_iter((!is_connected).then_some(Condition::WithoutMaster));
+    }
+    let slaves = status.ha_connection_info;
+    history.had_slave |= !slaves.is_empty();
+    let needs_slave = history.had_slave || parts.config.get().store.broker_role == BrokerRole::SyncMaster;
+    if slaves.is_empty() && needs_slave {
+        return vec![Condition::WithoutSlave];
+    }
+    let behind = slaves.into_iter().filter(|slave| slave.slave_ack_offset < signed(history.log_end));
+    behind.map(|slave| Condition::Behind(slave.addr)).collect()
+}
+
+pub(super) fn replication(parts: &BrokerParts, now_ms: i64) -> Replication {
+    let failover = parts.log.replica().map(|replica| replica.failover().at_ms).filter(|at_ms| *at_ms > 0);
+    let history = parts.stats.history.machine.lock();
+    let unhealthy =
+        history.unhealthy.iter().map(|(reason, (_, at_ms))| ((*reason).to_owned(), now_ms - at_ms));
+    let mut replication = Replication {
+        failover_ago_ms: failover.map(|at_ms| now_ms - at_ms),
+        unhealthy_ago_ms: unhealthy.collect::<BTreeMap<_, _>>(),
+        ..Replication::default()
+    };
+    for (condition, since_ms) in &history.conditions {
+        let lasted_ms = now_ms - since_ms;
+        match condition {
+            Condition::Leaderless => replication.leaderless_ms = Some(lasted_ms),
+            Condition::Down(node) => _ = replication.down_ms.insert(node.clone(), lasted_ms),
+            Condition::Behind(node) => _ = replication.behind_ms.insert(node.clone(), lasted_ms),
+            Condition::WithoutSlave => replication.without_slave_ms = Some(lasted_ms),
+            Condition::WithoutMaster => replication.without_master_ms = Some(lasted_ms),
+        }
+    }
+    replication
+}
+
+pub(super) fn disk(parts: &BrokerParts) -> Result<Disk, BrokerError> {
+    let figures = parts.store.figures()?;
+    let waits_ms = parts.stats.history.machine.lock().disk_waits_ms.clone();
+    Ok(Disk {
+        is_full: parts.store.is_disk_full(),
+        full_in_ms: time_until_full(&parts.stats.disk, &figures, &parts.config.get()).map(ms),
+        slow_seconds: waits_ms.iter().map(|waited_ms| u32::from(*waited_ms >= SLOW_MS)).sum(),
+        slowest_ms: waits_ms.iter().copied().max().unwrap_or(0),
+        median_put_ms: parts.stats.put_latency.percentile(0.5, &figures.put_times_fine) as i64,
+    })
+}
+
+/// The certificates as they are in their files, which the broker reloads within seconds.
+pub(super) fn certificates(parts: &BrokerParts, now_ms: i64) -> Vec<Certificate> {
+    let keys = &parts.config.get().tls;
+    let files = [
+        (&keys.server_cert, &keys.server_key, &keys.server_password),
+        (&keys.client_cert, &keys.client_key, &keys.client_password),
+    ];
+    let used = files.into_iter().filter(|(path, ..)| !keys.test_mode && !path.is_empty());
+    let certificate = |(path, key, password): (&String, &String, &daemon::Secret)| {
+        let expiry = expiry(parts, path, key, password.text());
+        let expires_at = expiry.as_ref().ok().copied().flatten();
+        Certificate {
+            path: path.clone(),
+            expires_in_ms: expires_at.map(|seconds| signed(seconds).saturating_mul(1_000) - now_ms),
+            error: expiry.err(),
+        }
+    };
+    let mut certificates: Vec<Certificate> = used.map(certificate).collect();
+    certificates.dedup();
+    certificates
+}
+
+fn expiry(parts: &BrokerParts, path: &str, key_path: &str, password: &str) -> Result<Option<u64>, String> {
+    let read = |path: &str| std::fs::read(path).map_err(|error| format!("cannot read {path}: {error}"));
+    let (certificate, key) = (read(path)?, read(key_path)?);
+    let content = [&certificate[..], &key].concat();
+    let mut checked = parts.stats.history.certificates.lock();
+    if let Some((_, expiry)) = checked.get(path).filter(|(known, _)| *known == content) {
+        return expiry.clone();
+    }
+    let identity = Identity::from_pem(&certificate, &key, Some(password).filter(|text| !text.is_empty()));
+    let expiry = identity.map(|identity| identity.expires_at()).map_err(|error| error.to_string());
+    checked.insert(path.to_owned(), (content, expiry.clone()));
+    expiry
+}
+
+fn ms(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}

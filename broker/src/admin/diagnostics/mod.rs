@@ -1,0 +1,73 @@
+//! GET_DIAGNOSTICS: the facts for `mqadmin doctor` that RocketMQ's requests do not return. The rules are in the tool.
+//!
+//! Always true: the request changes nothing that clients can see, and reads a limited number of messages.
+
+mod machine;
+mod progress;
+mod reader;
+mod retries;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use diagnostics::{Consumer, Diagnostics, FailingRegistration, Messages};
+use protocol::RequestCode;
+use protocol::body::{ConsumeType, MessageModel};
+
+pub(crate) use self::machine::sample as sample_machine;
+pub(crate) use self::progress::sample as sample_queues;
+use self::reader::Reader;
+use crate::parts::BrokerParts;
+use crate::request::{Access, Answer, Request, Row, Run, success};
+
+pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+    vec![
+        Row::new(RequestCode::GetDiagnostics, Access::Read, Run::worker(parts, respond))
+            .served_by_followers(),
+    ]
+}
+
+fn respond(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
+    let (history, now_ms) = (&parts.stats.history, parts.runtime.unix_ms());
+    let failing = history.failing_name_servers.lock().clone().into_iter();
+    let failing = failing.map(|(server, (since_ms, error))| {
+        (server, FailingRegistration { for_ms: now_ms - since_ms, error })
+    });
+    let diagnostics = Diagnostics {
+        now_ms,
+        replication: machine::replication(parts, now_ms),
+        disk: machine::disk(parts)?,
+        failing_name_servers: failing.collect(),
+        certificates: machine::certificates(parts, now_ms),
+        refusals: history.refusals(now_ms),
+        producer_groups: parts.questions.reachable_groups().into_iter().collect(),
+        consumers: consumers(parts, now_ms),
+        messages: parts.log.is_leader().then(|| messages(parts)),
+    };
+    Ok(success().with_body(serde_json::to_vec(&diagnostics).expect("all keys of the maps are texts")))
+}
+
+fn consumers(parts: &BrokerParts, now_ms: i64) -> BTreeMap<String, Vec<Consumer>> {
+    let clients = parts.clients.read();
+    let groups = clients.consumer_groups().map(|(name, group)| {
+        let members = group.described().map(|(client, member)| Consumer {
+            id: client.client_id.to_string(),
+            address: client.channel.peer().to_string(),
+            is_grpc: !client.channel.rebalances(),
+            is_pull: member.settings.consume_type == ConsumeType::ConsumeActively,
+            is_broadcasting: member.settings.message_model == MessageModel::Broadcasting,
+            joined_ms: Some(now_ms - member.joined_ms),
+            silent_ms: now_ms - client.last_heartbeat_ms,
+            subscriptions: member.filters.0.clone(),
+        });
+        (name.to_owned(), members.collect())
+    });
+    groups.collect()
+}
+
+fn messages(parts: &BrokerParts) -> Messages {
+    let mut messages = Messages::default();
+    progress::report(parts, &mut messages);
+    retries::report(parts, &mut Reader::new(parts), &mut messages);
+    messages
+}

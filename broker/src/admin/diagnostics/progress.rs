@@ -1,0 +1,387 @@
+//! Diagnostics of consumption: how far each group is in each queue, since when it has not moved, and at which message.
+//!
+//! The age of a waiting message does not tell a stuck group from one that works through a backlog. So the leader samples the offsets,
+//! and a queue is stalled only for as long as both its offset and its waiting message have been there.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use diagnostics::{Messages, Progress, QueueLag, Retry, TopicUse, Unmatched, filter_text};
+use protocol::body::MessageModel;
+use protocol::topic;
+use store::ConsumeQueueUnit;
+
+use super::reader::Reader;
+use super::retries::{FAILURES_MIN, keep_worst};
+use crate::client::{LockQueue, Subscription, Wanted, is_young};
+use crate::parts::BrokerParts;
+use crate::pop::PoppedQueue;
+use crate::request::{signed, signed_id, unsigned};
+use crate::stats::StatName;
+use crate::stats::history::{QueueHistory, SubscriptionHistory};
+use crate::topic::Topic;
+
+/// The most queues that are sampled, of all groups together.
+const SAMPLED_MAX: usize = 500_000;
+/// The most queues in a response.
+const QUEUES_MAX: usize = 30_000;
+/// The most queues of one group and topic in a response.
+const QUEUES_OF_ONE_MAX: usize = 64;
+/// The most pairs of group and topic in a response.
+const PROGRESS_MAX: usize = 30_000;
+/// The recent messages of a topic are those of once to twice this time.
+const ENDS_APART_MS: i64 = 120_000;
+/// Healthy queues move more often, so their messages are not read.
+const STALLED_MIN_MS: i64 = 500;
+/// How many messages of a queue a filter is tried on: by their tag hashes, and by reading them.
+const TRIED_BY_TAG: i64 = 1_024;
+const TRIED_BY_READING: i64 = 32;
+/// The most queues whose latest messages a filter is tried on.
+const TRIED_QUEUES_MAX: usize = 16;
+
+/// A group in a topic.
+struct Reading<'a> {
+    parts: &'a BrokerParts,
+    group: &'a str,
+    topic: Arc<Topic>,
+    subscription: Option<Arc<Subscription>>,
+    positions: Vec<Position>,
+}
+
+/// A group in a queue.
+struct Position {
+    queue: u32,
+    min: i64,
+    max: i64,
+    /// The consumer offset, or where the group would begin.
+    offset: i64,
+    /// The offset after the last fetched message.
+    fetched: i64,
+    popped: Option<PoppedQueue>,
+}
+
+impl Position {
+    fn start(&self) -> i64 {
+        self.offset.clamp(self.min, self.max.max(self.min))
+    }
+
+    /// Grows with each message that the group finishes.
+    fn consumed(&self) -> i64 {
+        let ahead =
+            self.popped.as_ref().filter(|popped| !popped.is_ordered).map(|popped| popped.acknowledged);
+        (self.start() + ahead.unwrap_or(0)).min(self.max)
+    }
+}
+
+/// Samples all groups; due every ten seconds.
+pub(crate) fn sample(parts: &BrokerParts) {
+    let mut history = parts.stats.history.queues.lock();
+    if parts.log.is_leader() {
+        walk(parts, &mut history, |_, _, _| {});
+    } else {
+        *history = QueueHistory::default();
+    }
+}
+
+/// Adds the progress of all groups, and the use of all topics.
+pub(super) fn report(parts: &BrokerParts, messages: &mut Messages) {
+    let mut history = parts.stats.history.queues.lock();
+    // Filters have a budget of their own, so that they cannot use up that of the stalled queues.
+    let (mut reader, mut filter_reader, mut queues_left) =
+        (Reader::new(parts), Reader::new(parts), QUEUES_MAX);
+    let is_complete = walk(parts, &mut history, |reading, history, now_ms| {
+        let mut progress = reading.progress(history, (&mut reader, &mut filter_reader), now_ms);
+        reading.add_retries(&mut reader, &mut messages.retries);
+        if progress.lag == 0 && progress.queues.is_empty() && topic::is_retry(&progress.topic) {
+            return;
+        }
+        if progress.queues.len() > queues_left || messages.progress.len() == PROGRESS_MAX {
+            messages.is_truncated = true;
+            progress.queues.truncate(1);
+        }
+        queues_left = queues_left.saturating_sub(progress.queues.len());
+        if messages.progress.len() < PROGRESS_MAX {
+            messages.progress.push(progress);
+        }
+    });
+    messages.is_truncated |= !is_complete;
+    for (name, ends) in queue_ends(parts) {
+        let Some(topic) = parts.topics.get(&name) else { continue };
+        let stored = |from: u32| -> i64 {
+            let queues = (0..).zip(&ends).skip(from as usize);
+            queues.map(|(queue, end)| end - signed(parts.store.min_offset(&name, queue))).sum()
+        };
+        let before = history.ends[0].get(&name).into_iter().flatten().copied().chain(std::iter::repeat(0));
+        let mut recent: Vec<i64> =
+            ends.iter().zip(before).map(|(end, before)| (end - before).max(0)).collect();
+        if recent.iter().all(|count| *count == 0) {
+            recent.clear();
+        }
+        let used = TopicUse { stored: stored(0), unreadable: stored(topic.read_queues()), recent };
+        messages.topics.insert(name, used);
+    }
+}
+
+/// Samples each group in each of its topics, and then visits it. False if there are too many queues.
+fn walk(
+    parts: &BrokerParts,
+    history: &mut QueueHistory,
+    mut visit: impl FnMut(&Reading<'_>, &SubscriptionHistory, i64),
+) -> bool {
+    let now_ms = parts.runtime.unix_ms();
+    if history.sampled_ms.is_none_or(|sampled_ms| sampled_ms > now_ms) {
+        let is_new =
+            parts.store.earliest_log_time().ok().flatten().is_none_or(|at_ms| at_ms >= parts.started_ms);
+        let ends = if is_new { BTreeMap::new() } else { queue_ends(parts) };
+        *history = QueueHistory { ends: [ends.clone(), ends], ends_ms: now_ms, ..QueueHistory::default() };
+    } else if now_ms - history.ends_ms >= ENDS_APART_MS {
+        history.ends = [std::mem::take(&mut history.ends[1]), queue_ends(parts)];
+        history.ends_ms = now_ms;
+    }
+    history.sampled_ms = Some(now_ms);
+    let (mut before, mut sampled) = (std::mem::take(&mut history.subscriptions), 0);
+    let groups = parts.groups.read().names();
+    for group in groups {
+        let mut topics = parts.offsets.topics_of(&group);
+        if let Some(members) = parts.clients.read().consumer_group(&group) {
+            topics.extend(members.subscriptions.keys().map(|topic| topic.to_string()));
+        }
+        for name in topics {
+            let Some(topic) = parts.topics.get(&name) else { continue };
+            let reading = Reading::new(parts, &group, topic);
+            sampled += reading.positions.len();
+            if sampled > SAMPLED_MAX {
+                return false;
+            }
+            let key = (group.clone(), name);
+            let mut known = before.remove(&key).unwrap_or_default();
+            reading.sample(&mut known, now_ms);
+            visit(&reading, &known, now_ms);
+            history.subscriptions.insert(key, known);
+        }
+    }
+    true
+}
+
+/// The ends of the queues of each topic of applications that has messages.
+fn queue_ends(parts: &BrokerParts) -> BTreeMap<String, Vec<i64>> {
+    let mut all = BTreeMap::new();
+    let is_own = |name: &str| !(topic::is_system(name) || topic::is_retry(name) || topic::is_dlq(name));
+    for name in parts.store.topics().into_iter().filter(|name| is_own(name)) {
+        let mut ends = Vec::new();
+        for queue in parts.store.queues_of(&name).into_iter().filter(|queue| queue.max_offset() > 0) {
+            let id = queue.queue_id() as usize;
+            ends.resize(ends.len().max(id + 1), 0);
+            ends[id] = signed(queue.max_offset());
+        }
+        if !ends.is_empty() {
+            all.insert(name.to_string(), ends);
+        }
+    }
+    all
+}
+
+impl<'a> Reading<'a> {
+    fn new(parts: &'a BrokerParts, group: &'a str, topic: Arc<Topic>) -> Self {
+        let name = topic.name();
+        let (settings, subscription) = parts.clients.read().subscription(group, name).unzip();
+        let subscription = subscription.flatten();
+        let is_broadcasting = settings.is_some_and(|known| known.message_model == MessageModel::Broadcasting);
+        let (committed, config) = (parts.offsets.of(group, name), parts.config.get());
+        // A topic that was shrunk may have messages in queues that it no longer has.
+        let queues =
+            topic.queues().max(committed.keys().next_back().map_or(0, |last| last.saturating_add(1)));
+        let position = |queue: u32| {
+            let stored = parts.store.find_queue(name, queue);
+            let (min, max) =
+                stored.map_or((0, 0), |one| (signed(one.min_offset()), signed(one.max_offset())));
+            let committed = committed.get(&queue).copied().filter(|offset| *offset >= 0);
+            if let Some(offset) = parts.offsets.waiting_reset(group, name, queue) {
+                return Position { queue, min, max, offset, fetched: offset, popped: None };
+            }
+            let popped =
+                (committed != Some(max)).then(|| parts.pop.table.inspect(group, name, queue)).flatten();
+            let pulled = subscription.as_ref().and_then(|subscription| subscription.pulled.get(queue));
+            let begin = || if min == max || is_young(&parts.store, &config, name, queue) { min } else { max };
+            let offset = popped.as_ref().map(|popped| popped.first_open.min(max)).max(committed);
+            let offset = offset.unwrap_or_else(|| pulled.map_or_else(begin, |pulled| pulled.min(max)));
+            let fetched = pulled.max(popped.as_ref().map(|popped| popped.delivered_to)).unwrap_or(offset);
+            Position { queue, min, max, offset, fetched, popped }
+        };
+        let queues = if is_broadcasting { 0 } else { queues.min(topic::QUEUES_MAX.unsigned_abs()) };
+        let positions = (0..queues).map(position).collect();
+        Self { parts, group, topic, subscription, positions }
+    }
+
+    fn produced(&self) -> i64 {
+        self.positions.iter().map(|position| position.max).sum()
+    }
+
+    /// The group's filter, unless it matches everything.
+    fn filter(&self) -> Option<(&Subscription, &Wanted)> {
+        let subscription = self.subscription.as_deref()?;
+        Some((subscription, subscription.wanted.as_deref().ok().filter(|wanted| **wanted != Wanted::All)?))
+    }
+
+    fn received(&self) -> u64 {
+        let key = format!("{}@{}", self.topic.name(), self.group);
+        self.parts.stats.by_name.find(StatName::GroupGetNums, &key).map_or(0, |item| item.total())
+    }
+
+    fn sample(&self, history: &mut SubscriptionHistory, now_ms: i64) {
+        let is_first = history.queues.is_empty() && history.filter.is_none();
+        let consumed: Vec<i64> = self.positions.iter().map(Position::consumed).collect();
+        history.sample(&consumed, self.produced(), now_ms);
+        if let Some((subscription, _)) = self.filter()
+            && history.filter.as_ref().is_none_or(|(known, _)| *known != subscription.data.sub_string)
+        {
+            let received = if is_first { 0 } else { self.received() };
+            history.filter = Some((subscription.data.sub_string.clone(), received));
+        }
+    }
+
+    fn progress(
+        &self,
+        history: &SubscriptionHistory,
+        (reader, filter_reader): (&mut Reader<'_>, &mut Reader<'_>),
+        now_ms: i64,
+    ) -> Progress {
+        let positions = self.positions.iter().zip(&history.queues);
+        let positions = positions.filter(|(position, _)| position.offset != position.max);
+        let lags =
+            positions.map(|(position, known)| self.lag(position, now_ms - known.1, filter_reader, now_ms));
+        let mut queues: Vec<QueueLag> = lags.collect();
+        let lag = queues.iter().map(|queue| queue.lag).sum();
+        queues.sort_by_key(|queue| Reverse((queue.stalled_ms, queue.age_ms)));
+        queues.truncate(QUEUES_OF_ONE_MAX);
+        for queue in &mut queues {
+            let waiting = queue.message.take().and_then(|message| message.position);
+            let waiting = waiting.filter(|_| {
+                queue.stalled_ms.max(queue.held_ms) >= STALLED_MIN_MS && self.subscription.is_some()
+            });
+            queue.message = waiting.and_then(|(id, offset)| reader.message((self.topic.name(), id, offset)));
+        }
+        let [minute, recent] = history.throughput(self.produced(), now_ms);
+        let has_received = || history.filter.as_ref().is_some_and(|(_, before)| self.received() > *before);
+        let filter = self.filter().filter(|_| !has_received());
+        Progress {
+            group: self.group.to_owned(),
+            topic: self.topic.name().to_owned(),
+            is_pop: self.parts.pop.table.is_popped(self.group, self.topic.name()),
+            lag,
+            idle_ms: history.queues.iter().map(|(_, moved_ms)| now_ms - moved_ms).min().unwrap_or(0),
+            minute,
+            recent,
+            queues,
+            unmatched: filter.and_then(|filter| self.unmatched(filter, filter_reader)),
+        }
+    }
+
+    /// The lag in one queue. Its message has only a position.
+    fn lag(&self, position: &Position, unmoved_ms: i64, reader: &mut Reader<'_>, now_ms: i64) -> QueueLag {
+        let (parts, name) = (self.parts, self.topic.name());
+        let Position { queue, min, max, offset, fetched, ref popped } = *position;
+        let (start, consumed) = (position.start(), position.consumed());
+        let open = popped.as_ref().and_then(|popped| popped.first.as_ref());
+        let waiting = open.map(|open| open.offset).or_else(|| self.first_match(queue, start, max, reader));
+        let stored_ms =
+            waiting.and_then(|offset| parts.store.store_time(name, queue, unsigned(offset)).ok()?);
+        let age_ms = stored_ms.map(|stored_ms| (now_ms - stored_ms).max(0));
+        let held_ms = open.and_then(|open| open.held_since_ms).map_or(0, |since_ms| now_ms - since_ms);
+        let lock = LockQueue {
+            topic: name.into(),
+            broker: (*parts.identity.broker).into(),
+            queue: signed_id(queue),
+        };
+        let owner = parts.locks.owner(self.group, &lock, now_ms);
+        QueueLag {
+            queue,
+            offset,
+            min,
+            max,
+            lag: max - consumed,
+            in_flight: (fetched.min(max) - consumed).max(0),
+            age_ms,
+            stalled_ms: age_ms.map_or(0, |age_ms| age_ms.min(unmoved_ms)),
+            held_ms,
+            message: waiting
+                .map(|offset| diagnostics::Message { position: Some((queue, offset)), ..Default::default() }),
+            is_ordered: owner.is_some() || popped.as_ref().is_some_and(|popped| popped.is_ordered),
+            holder: owner.or_else(|| open?.holder(&parts.clients, self.group)),
+            attempt: open.map(|open| open.attempts),
+        }
+    }
+
+    /// The first offset of a range whose message the group wants. Where the search stops early, the offset at which it did.
+    fn first_match(&self, queue: u32, from: i64, to: i64, reader: &mut Reader<'_>) -> Option<i64> {
+        let Some((_, wanted)) = self.filter() else { return (from < to).then_some(from) };
+        let end = to.min(from + tried(wanted));
+        let found = if wanted.reads_messages() {
+            let name = self.topic.name();
+            (from..end).find(|offset| {
+                reader.read((name, queue, *offset), |message| wanted.matches_message(message.bytes))
+                    != Some(false)
+            })
+        } else {
+            let mut units: Vec<ConsumeQueueUnit> = Vec::new();
+            let stored = self.parts.store.find_queue(self.topic.name(), queue)?;
+            stored.units(unsigned(from), usize::try_from(end - from).ok()?, &mut units).ok()?;
+            let mut units = (from..).zip(units);
+            units.find(|(_, unit)| unit.is_message() && wanted.matches_tags(unit.tags_code)).map(|(at, _)| at)
+        };
+        found.or_else(|| (end < to).then_some(end))
+    }
+
+    /// Tries the filter on the latest messages of each queue; `None` if any matches, or there are none.
+    fn unmatched(
+        &self,
+        (subscription, wanted): (&Subscription, &Wanted),
+        reader: &mut Reader<'_>,
+    ) -> Option<Unmatched> {
+        let name = self.topic.name();
+        let queues = self.parts.store.queues_of(name).into_iter();
+        let ranges =
+            queues.map(|queue| (queue.queue_id(), signed(queue.min_offset()), signed(queue.max_offset())));
+        let mut ranges: Vec<_> = ranges.filter(|(_, min, max)| min < max).collect();
+        ranges.sort_unstable();
+        ranges.truncate(TRIED_QUEUES_MAX);
+        let mut sampled = 0;
+        for &(queue, min, max) in &ranges {
+            let from = min.max(max - tried(wanted));
+            if self.first_match(queue, from, max, reader).is_some() {
+                return None;
+            }
+            sampled += u32::try_from(max - from).ok()?;
+        }
+        let latest =
+            ranges.iter().flat_map(|&(queue, min, max)| (min.max(max - 2)..max).map(move |at| (queue, at)));
+        let tag = |message: &protocol::message::MessageView<'_>| {
+            message.tags().unwrap_or("").chars().take(64).collect()
+        };
+        let tags: BTreeSet<String> =
+            latest.take(8).filter_map(|(queue, offset)| reader.read((name, queue, offset), tag)).collect();
+        let filter = filter_text(subscription.data.is_tag(), &subscription.data.sub_string);
+        (sampled > 0).then_some(Unmatched { filter, sampled, tags })
+    }
+
+    /// Adds the popped messages that have failed most often. Those of ordered queues show as stalls too.
+    fn add_retries(&self, reader: &mut Reader<'_>, retries: &mut Vec<Retry>) {
+        let worst =
+            self.positions.iter().filter_map(|one| Some((one.queue, one.popped.as_ref()?.worst.as_ref()?)));
+        let mut worst: Vec<_> = worst.filter(|(_, open)| open.failures >= FAILURES_MIN).collect();
+        keep_worst(&mut worst, |(_, open)| open.failures);
+        retries.extend(worst.into_iter().filter_map(|(queue, open)| {
+            Some(Retry {
+                group: self.group.to_owned(),
+                message: reader.message((self.topic.name(), queue, open.offset))?,
+                failures: open.failures,
+                holder: open.holder(&self.parts.clients, self.group),
+            })
+        }));
+    }
+}
+
+fn tried(wanted: &Wanted) -> i64 {
+    if wanted.reads_messages() { TRIED_BY_READING } else { TRIED_BY_TAG }
+}

@@ -1,0 +1,121 @@
+//! Diagnostics of messages that wait outside their topics: retries, dead letters and open transactions.
+//!
+//! All of them are read from the store, so a new leader reports the same as the one before.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use diagnostics::{Messages, OpenTransactions, Parked, Retry};
+use protocol::message::MessageView;
+use protocol::{properties, topic};
+
+use super::reader::{Reader, described};
+use crate::config::DelayLevels;
+use crate::parts::BrokerParts;
+use crate::request::signed;
+
+/// A message with fewer failed deliveries is not reported.
+pub(super) const FAILURES_MIN: u32 = 2;
+/// The most retries of one group in a response, of each kind.
+const RETRIES_OF_GROUP_MAX: usize = 3;
+/// The most waiting messages that are read of each delay level.
+const OF_LEVEL_MAX: i64 = 128;
+/// The most waiting messages that are read of each queue of a retry topic.
+const OF_RETRY_QUEUE_MAX: i64 = 8;
+/// The most open transactions that are read.
+const TRANSACTIONS_MAX: usize = 500;
+
+/// Adds retries, dead letters and transactions. `messages` must have the groups' progress.
+pub(super) fn report(parts: &BrokerParts, reader: &mut Reader<'_>, messages: &mut Messages) {
+    let now_ms = parts.runtime.unix_ms();
+    messages.transactions = transactions(parts, reader, now_ms);
+    messages.expired_transactions = parked(parts, reader, topic::TRANSACTION_CHECK_MAX_TIME, now_ms);
+    for name in parts.store.topics() {
+        if let Some(group) = name.strip_prefix(topic::DLQ_PREFIX)
+            && let Some(letters) = parked(parts, reader, &name, now_ms)
+        {
+            messages.dead_letters.insert(group.to_owned(), letters);
+        }
+    }
+    let sent_back = sent_back(parts, &mut Reader::new(parts), messages);
+    messages.retries.extend(sent_back);
+}
+
+/// Keeps the few items with the most failures.
+pub(super) fn keep_worst<T>(items: &mut Vec<T>, failures: impl Fn(&T) -> u32) {
+    items.sort_by_key(|item| Reverse(failures(item)));
+    items.truncate(RETRIES_OF_GROUP_MAX);
+}
+
+/// The messages that consumers have sent back: they wait in a delay level, or in their group's retry topic.
+fn sent_back(parts: &BrokerParts, reader: &mut Reader<'_>, messages: &Messages) -> Vec<Retry> {
+    let mut waiting = Vec::new();
+    // Later attempts have higher levels.
+    for level in (1..=parts.writer.delay_levels.max()).rev() {
+        let queue = DelayLevels::queue(level);
+        let end = signed(parts.store.max_offset(topic::SCHEDULE, queue));
+        let delivered = parts.delays.get(level).unwrap_or(0);
+        waiting
+            .extend((delivered.max(end - OF_LEVEL_MAX)..end).map(|offset| (topic::SCHEDULE, queue, offset)));
+    }
+    for progress in messages.progress.iter().filter(|progress| topic::is_retry(&progress.topic)) {
+        for lag in &progress.queues {
+            let offsets = lag.offset.max(lag.min).max(lag.max - OF_RETRY_QUEUE_MAX)..lag.max;
+            waiting.extend(offsets.map(|offset| (progress.topic.as_str(), lag.queue, offset)));
+        }
+    }
+    let mut groups = BTreeMap::<String, Vec<(Retry, String)>>::new();
+    for (retry, origin) in waiting.into_iter().filter_map(|at| reader.read(at, as_retry)?) {
+        groups.entry(retry.group.clone()).or_default().push((retry, origin));
+    }
+    let mut all = Vec::new();
+    for mut retries in groups.into_values() {
+        keep_worst(&mut retries, |(retry, _)| retry.failures);
+        for (mut retry, origin) in retries {
+            retry.message.position = reader.origin(&retry.message.topic, &origin);
+            all.push(retry);
+        }
+    }
+    all
+}
+
+/// A retry with the id of its original, if this is one that has failed often enough.
+fn as_retry(message: &MessageView<'_>) -> Option<(Retry, String)> {
+    let failures = u32::try_from(message.reconsume_times).ok().filter(|count| *count >= FAILURES_MIN)?;
+    let target = if message.topic == topic::SCHEDULE {
+        message.property(properties::REAL_TOPIC)?
+    } else {
+        message.topic
+    };
+    let group = target.strip_prefix(topic::RETRY_PREFIX)?.to_owned();
+    let origin = message.property(properties::ORIGIN_MESSAGE_ID).unwrap_or_default().to_owned();
+    Some((Retry { group, message: described(message), failures, holder: None }, origin))
+}
+
+/// The messages of a topic with one queue, if it has any.
+fn parked(parts: &BrokerParts, reader: &mut Reader<'_>, name: &str, now_ms: i64) -> Option<Parked> {
+    let (min, max) = (signed(parts.store.min_offset(name, 0)), signed(parts.store.max_offset(name, 0)));
+    let latest = (min < max).then_some((name, 0, max - 1))?;
+    reader.read(latest, |message| Parked {
+        count: max - min,
+        latest: described(message),
+        latest_offset_id: message.offset_message_id().text(),
+        latest_ago_ms: now_ms - message.store_timestamp,
+    })
+}
+
+fn transactions(parts: &BrokerParts, reader: &mut Reader<'_>, now_ms: i64) -> Vec<OpenTransactions> {
+    let mut all = BTreeMap::<(String, String), OpenTransactions>::new();
+    for offset in parts.transaction_table.open_from(0, TRANSACTIONS_MAX) {
+        let half = reader.read((topic::TRANSACTION_HALF, 0, signed(offset)), |half| OpenTransactions {
+            producer_group: half.property(properties::PRODUCER_GROUP).unwrap_or_default().to_owned(),
+            count: 0,
+            oldest: described(half),
+            age_ms: now_ms - half.store_timestamp,
+        });
+        if let Some(half) = half {
+            all.entry((half.producer_group.clone(), half.oldest.topic.clone())).or_insert(half).count += 1;
+        }
+    }
+    all.into_values().collect()
+}

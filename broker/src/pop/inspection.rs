@@ -1,0 +1,80 @@
+//! The unacknowledged messages of a POP group in one queue, for diagnostics.
+
+use super::deliveries::Delivery;
+use super::holder::Holder;
+use super::queue::Consumption;
+use super::table::PopTable;
+use crate::client::Clients;
+use crate::request::signed;
+
+/// The most open messages that are searched for the one with the most attempts. Those that keep failing are among the first.
+const SEARCHED_MAX: usize = 256;
+
+/// A queue that a group pops from.
+#[derive(Debug)]
+pub(crate) struct PoppedQueue {
+    pub(crate) is_ordered: bool,
+    /// The first message that is not done.
+    pub(crate) first_open: i64,
+    /// The offset after the last delivered message.
+    pub(crate) delivered_to: i64,
+    /// The messages between these two that are done.
+    pub(crate) acknowledged: i64,
+    /// The first delivered message that is not done.
+    pub(crate) first: Option<OpenMessage>,
+    /// The one with the most failed deliveries.
+    pub(crate) worst: Option<OpenMessage>,
+}
+
+/// A message that was delivered and is not done.
+#[derive(Debug)]
+pub(crate) struct OpenMessage {
+    pub(crate) offset: i64,
+    pub(crate) attempts: u32,
+    /// The attempts that are over.
+    pub(crate) failures: u32,
+    /// Since when a push consumer has held it.
+    pub(crate) held_since_ms: Option<i64>,
+    held_by: Holder,
+}
+
+impl OpenMessage {
+    fn new((offset, delivery): (u64, Delivery)) -> Self {
+        let attempts = delivery.attempts();
+        let failures = attempts.saturating_sub(u32::from(!delivery.is_back));
+        let held_since_ms = delivery.held_by.is_client().then_some(delivery.popped_ms);
+        Self { offset: signed(offset), attempts, failures, held_since_ms, held_by: delivery.held_by }
+    }
+
+    /// The id of the connected push consumer that holds the message. Other consumers do not name themselves when they pop.
+    pub(crate) fn holder(&self, clients: &Clients, group: &str) -> Option<String> {
+        let is_holder = |name: &str| Holder::of(Some(name)) == self.held_by;
+        let clients = clients.read();
+        let mut members = clients.consumer_group(group).filter(|_| self.held_by.is_client())?.members();
+        let holder = members
+            .find(|one| is_holder(&one.client_id) || is_holder(&format!("{}/{}", one.user, one.client_id)));
+        holder.map(|client| client.client_id.to_string())
+    }
+}
+
+impl PopTable {
+    /// The state of a queue that the group has popped from since this broker leads.
+    pub(crate) fn inspect(&self, group: &str, topic: &str, queue: u32) -> Option<PoppedQueue> {
+        let live = self.find(group, topic, queue)?;
+        let consumption = &live.lock().consumption;
+        let (first_open, delivered_to) = (consumption.first_open(), consumption.handed_out());
+        let open = match consumption {
+            Consumption::Ordinary(deliveries) => deliveries.open_count(),
+            Consumption::Ordered(delivery) => delivery.open().count(),
+        };
+        let searched = consumption.all_open().take(SEARCHED_MAX).map(OpenMessage::new);
+        Some(PoppedQueue {
+            is_ordered: matches!(consumption, Consumption::Ordered(_)),
+            first_open: signed(first_open),
+            delivered_to: signed(delivered_to),
+            acknowledged: signed(delivered_to.saturating_sub(first_open).saturating_sub(open as u64)),
+            first: consumption.all_open().next().map(OpenMessage::new),
+            worst: searched.min_by_key(|open| std::cmp::Reverse(open.failures)),
+        })
+    }
+}

@@ -1,0 +1,190 @@
+//! What diagnostics remember between samples, to tell how long something has lasted. Pure: time is an argument.
+//!
+//! Always true: everything here is in memory and of this process alone, and no send or pull touches it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+
+use diagnostics::{Refusal, Throughput};
+use parking_lot::Mutex;
+
+/// The most pairs of user and host whose refusals are kept.
+const REFUSALS_MAX: usize = 100;
+/// How long a refusal is kept.
+const REFUSAL_KEPT_MS: i64 = 600_000;
+/// The longest user name or reason that is kept, in characters.
+const TEXT_MAX: usize = 200;
+/// The totals of a subscription that are kept: a minute at the usual pace.
+const TOTALS_MAX: usize = 7;
+/// The first few totals are kept at any pace, so that a new subscription soon has rates.
+const FIRST_TOTALS: usize = 3;
+const TOTALS_APART_MS: i64 = 9_000;
+/// The latest rate spans at least this time, in which clients commit their offsets once.
+const RECENT_MS: i64 = 6_000;
+
+/// The history of one broker process.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) machine: Mutex<MachineHistory>,
+    pub(crate) queues: Mutex<QueueHistory>,
+    /// For each name server at which registration fails: since when, and the first error.
+    pub(crate) failing_name_servers: Mutex<BTreeMap<String, (i64, String)>>,
+    /// For each certificate file: its content, and when it expires or why it is unusable. Decrypting a key is slow.
+    pub(crate) certificates: Mutex<BTreeMap<String, CheckedCertificate>>,
+    refusals: Mutex<BTreeMap<(String, IpAddr), Refused>>,
+}
+
+/// The bytes of a certificate and its key, and the certificate's end in seconds since 1970.
+pub(crate) type CheckedCertificate = (Vec<u8>, Result<Option<u64>, String>);
+
+#[derive(Debug, Default)]
+struct Refused {
+    reason: String,
+    count: u64,
+    last_ms: i64,
+}
+
+impl History {
+    /// Records a request that failed authentication or authorization.
+    pub(crate) fn record_refusal(&self, user: &str, host: IpAddr, reason: &str, now_ms: i64) {
+        let clipped = |text: &str| text.chars().take(TEXT_MAX).collect::<String>();
+        let mut refusals = self.refusals.lock();
+        refusals.retain(|_, refused| now_ms - refused.last_ms < REFUSAL_KEPT_MS);
+        let refused = refusals.entry((clipped(user), host)).or_default();
+        *refused = Refused { reason: clipped(reason), count: refused.count + 1, last_ms: now_ms };
+        if refusals.len() > REFUSALS_MAX {
+            let oldest = refusals.iter().min_by_key(|(_, refused)| refused.last_ms);
+            if let Some(key) = oldest.map(|(key, _)| key.clone()) {
+                refusals.remove(&key);
+            }
+        }
+    }
+
+    /// The refusals of the last minutes.
+    pub(crate) fn refusals(&self, now_ms: i64) -> Vec<Refusal> {
+        let refusals = self.refusals.lock();
+        let all = refusals.iter().map(|((user, host), refused)| Refusal {
+            user: user.clone(),
+            host: host.to_string(),
+            reason: refused.reason.clone(),
+            count: refused.count,
+            ago_ms: now_ms - refused.last_ms,
+        });
+        all.filter(|refusal| refusal.ago_ms < REFUSAL_KEPT_MS).collect()
+    }
+}
+
+/// A problem of replication.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Condition {
+    Leaderless,
+    Down(String),
+    Behind(String),
+    WithoutSlave,
+    WithoutMaster,
+}
+
+/// Replication and the disk, sampled every second.
+#[derive(Debug, Default)]
+pub(crate) struct MachineHistory {
+    /// Since when each current problem has lasted.
+    pub(crate) conditions: BTreeMap<Condition, i64>,
+    /// The last Raft index at the previous sample.
+    pub(crate) last_index: i64,
+    /// The end of the commit log at the previous sample.
+    pub(crate) log_end: u64,
+    pub(crate) had_slave: bool,
+    /// For each reason to give up leadership: how often that happened, and when last.
+    pub(crate) unhealthy: BTreeMap<&'static str, (u64, i64)>,
+    /// How long the disk had kept a write or sync waiting at each of the last samples.
+    pub(crate) disk_waits_ms: VecDeque<i64>,
+}
+
+/// Queues and consumer offsets, sampled every ten seconds and for each request.
+#[derive(Debug, Default)]
+pub(crate) struct QueueHistory {
+    pub(crate) sampled_ms: Option<i64>,
+    /// By group and topic.
+    pub(crate) subscriptions: BTreeMap<(String, String), SubscriptionHistory>,
+    /// The ends of each topic's queues at two earlier times, the older first.
+    pub(crate) ends: [BTreeMap<String, Vec<i64>>; 2],
+    pub(crate) ends_ms: i64,
+}
+
+/// One group's progress in one topic.
+#[derive(Debug, Default)]
+pub(crate) struct SubscriptionHistory {
+    /// For each queue: the number of consumed messages, and the time of the first sample with that number.
+    pub(crate) queues: Vec<(i64, i64)>,
+    /// The group's filter, and how many messages it had received when the filter was first seen.
+    pub(crate) filter: Option<(String, u64)>,
+    /// Time, stored messages and consumed messages, the oldest first.
+    totals: VecDeque<(i64, i64, i64)>,
+}
+
+impl SubscriptionHistory {
+    /// Records the consumed messages of each queue, and the sum of the queues' ends.
+    pub(crate) fn sample(&mut self, consumed: &[i64], produced: i64, now_ms: i64) {
+        let is_reset = consumed.len() != self.queues.len()
+            || consumed.iter().zip(&self.queues).any(|(now, (before, _))| now < before);
+        if is_reset {
+            self.totals.clear();
+        }
+        self.queues.resize(consumed.len(), (-1, now_ms));
+        for (known, now) in self.queues.iter_mut().zip(consumed).filter(|(known, now)| known.0 != **now) {
+            *known = (*now, now_ms);
+        }
+        let apart_ms = if self.totals.len() < FIRST_TOTALS { 1_000 } else { TOTALS_APART_MS };
+        if self.totals.back().is_none_or(|(at_ms, ..)| now_ms - at_ms >= apart_ms) {
+            if self.totals.len() == TOTALS_MAX {
+                self.totals.pop_front();
+            }
+            self.totals.push_back((now_ms, produced, consumed.iter().sum()));
+        }
+    }
+
+    /// The throughput of the last minute and of the last seconds, up to the latest sample.
+    pub(crate) fn throughput(&self, produced: i64, now_ms: i64) -> [Throughput; 2] {
+        let consumed: i64 = self.queues.iter().map(|(consumed, _)| consumed).sum();
+        let oldest = self.totals.front();
+        let recent = self.totals.iter().rev().find(|(at_ms, ..)| now_ms - at_ms >= RECENT_MS).or(oldest);
+        [oldest, recent].map(|since| {
+            since.map_or_else(Throughput::default, |since| Throughput {
+                ms: now_ms - since.0,
+                produced: produced - since.1,
+                consumed: consumed - since.2,
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_keeps_the_time_of_its_last_progress_and_a_reset_restarts_the_rates() {
+        let mut history = SubscriptionHistory::default();
+        for step in 0..20 {
+            history.sample(&[5, step * 10], step * 100, step * 10_000);
+        }
+        assert_eq!(history.queues, [(5, 0), (190, 190_000)]);
+        let [minute, recent] = history.throughput(1_900, 190_000);
+        assert_eq!(minute, Throughput { ms: 60_000, produced: 600, consumed: 60 });
+        assert_eq!(recent, Throughput { ms: 10_000, produced: 100, consumed: 10 });
+        history.sample(&[0, 0], 2_000, 200_000);
+        assert_eq!(history.throughput(2_000, 200_000)[0], Throughput::default());
+    }
+
+    #[test]
+    fn refusals_are_limited_in_number_size_and_age() {
+        let (history, host) = (History::default(), IpAddr::from([10, 0, 0, 1]));
+        for at_ms in 0..1_000 {
+            history.record_refusal(&format!("{at_ms}{}", "x".repeat(1_000)), host, "unknown user", at_ms);
+        }
+        let refusals = history.refusals(1_000);
+        assert_eq!(refusals.len(), REFUSALS_MAX);
+        assert!(refusals.iter().all(|refusal| refusal.user.len() == TEXT_MAX && refusal.ago_ms <= 100));
+        assert_eq!(history.refusals(1_000 + REFUSAL_KEPT_MS), []);
+    }
+}

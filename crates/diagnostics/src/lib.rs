@@ -1,0 +1,294 @@
+//! The response to GET_DIAGNOSTICS, as JSON: facts that only a broker knows, from which `mqadmin doctor` draws its findings.
+//!
+//! Always true: times are durations on the broker's own clock, so clock skew changes no age. A reader ignores fields that it does
+//! not know and gives missing ones their default, so brokers and tools of different releases understand each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! facts {
+    ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $kind:ty,)* })*) => {$(
+        $(#[$doc])*
+        #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(default)]
+        pub struct $name { $($(#[$field_doc])* pub $field: $kind,)* }
+    )*};
+}
+
+facts! {
+    /// The facts of one broker process.
+    Diagnostics {
+        /// Its clock, in milliseconds since 1970.
+        now_ms: i64,
+        /// Replication.
+        replication: Replication,
+        /// Its disk.
+        disk: Disk,
+        /// The name servers at which its registration fails, by address.
+        failing_name_servers: BTreeMap<String, FailingRegistration>,
+        /// Its TLS certificates.
+        certificates: Vec<Certificate>,
+        /// Recent requests that failed authentication or authorization.
+        refusals: Vec<Refusal>,
+        /// The producer groups that it can send transaction checks to.
+        producer_groups: BTreeSet<String>,
+        /// The connected consumers, by group.
+        consumers: BTreeMap<String, Vec<Consumer>>,
+        /// The state of the messages; only a leader or master reports it.
+        messages: Option<Messages>,
+    }
+
+    /// How long each problem of replication has lasted.
+    Replication {
+        /// This replica has no leader with a majority.
+        leaderless_ms: Option<i64>,
+        /// The members that do not respond to this leader.
+        down_ms: BTreeMap<String, i64>,
+        /// The members or slaves that lag by more than a second.
+        behind_ms: BTreeMap<String, i64>,
+        /// This master has no slave, although it had one or needs one.
+        without_slave_ms: Option<i64>,
+        /// This slave is not connected to its master.
+        without_master_ms: Option<i64>,
+        /// The time since the last leader change.
+        failover_ago_ms: Option<i64>,
+        /// The time since this replica last gave up leadership on an unhealthy machine, by reason.
+        unhealthy_ago_ms: BTreeMap<String, i64>,
+    }
+
+    /// The disk of a store.
+    Disk {
+        /// Whether sends are rejected because it is full.
+        is_full: bool,
+        /// The forecast time until then.
+        full_in_ms: Option<i64>,
+        /// In how many of the last 30 seconds a write or sync was slow.
+        slow_seconds: u32,
+        /// The longest wait that was seen in them.
+        slowest_ms: i64,
+        /// The median time to store a message in the last minute.
+        median_put_ms: i64,
+    }
+
+    /// A registration at a name server that keeps failing.
+    FailingRegistration {
+        /// Since the first failure.
+        for_ms: i64,
+        /// The error of that failure.
+        error: String,
+    }
+
+    /// A certificate file.
+    Certificate {
+        /// Its path.
+        path: String,
+        /// Negative once it has expired.
+        expires_in_ms: Option<i64>,
+        /// Why the file cannot be used.
+        error: Option<String>,
+    }
+
+    /// The refused requests of one user from one host.
+    Refusal {
+        /// The user that they name; empty for unsigned requests.
+        user: String,
+        /// The client's IP address.
+        host: String,
+        /// The reason for the last one.
+        reason: String,
+        /// Their number.
+        count: u64,
+        /// The time since the last one.
+        ago_ms: i64,
+    }
+
+    /// One connection of a consumer.
+    Consumer {
+        /// Its client id.
+        id: String,
+        /// Its address.
+        address: String,
+        /// Whether it speaks gRPC.
+        is_grpc: bool,
+        /// Whether the application pulls, rather than being called.
+        is_pull: bool,
+        /// Whether it gets every message, and keeps its offsets itself.
+        is_broadcasting: bool,
+        /// The time since it joined its group; unknown for brokers without diagnostics.
+        joined_ms: Option<i64>,
+        /// The time since its last heartbeat.
+        silent_ms: i64,
+        /// Its own filter for each topic: sorted tags, or `SQL92: ` and an expression. Empty if unknown.
+        subscriptions: BTreeMap<String, String>,
+    }
+
+    /// The state of the messages of one broker name.
+    Messages {
+        /// Each group's progress in each of its topics.
+        progress: Vec<Progress>,
+        /// The topics that have messages.
+        topics: BTreeMap<String, TopicUse>,
+        /// The messages that have failed most often and are still being retried, a few of each group.
+        retries: Vec<Retry>,
+        /// The dead letters, by group.
+        dead_letters: BTreeMap<String, Parked>,
+        /// The oldest open transactions, by producer group and topic.
+        transactions: Vec<OpenTransactions>,
+        /// The transactions that were still open after the last check.
+        expired_transactions: Option<Parked>,
+        /// Whether a limit cut the lists short.
+        is_truncated: bool,
+    }
+
+    /// One group's progress in one topic.
+    Progress {
+        /// The group.
+        group: String,
+        /// The topic.
+        topic: String,
+        /// Whether the group pops: any consumer then gets messages of any queue.
+        is_pop: bool,
+        /// Its unconsumed messages.
+        lag: i64,
+        /// The time since it last consumed a message, as far as the broker has observed.
+        idle_ms: i64,
+        /// The last minute.
+        minute: Throughput,
+        /// The last seconds.
+        recent: Throughput,
+        /// The queues with lag or with an offset out of range, the longest stalled first.
+        queues: Vec<QueueLag>,
+        /// Set if its filter has let no message through and matches none of the latest ones.
+        unmatched: Option<Unmatched>,
+    }
+
+    /// Messages within a time.
+    Throughput {
+        /// The time.
+        ms: i64,
+        /// Messages that were stored.
+        produced: i64,
+        /// Messages that were consumed.
+        consumed: i64,
+    }
+
+    /// A group's position in one queue.
+    QueueLag {
+        /// The queue id.
+        queue: u32,
+        /// The consumer offset.
+        offset: i64,
+        /// The queue's first offset.
+        min: i64,
+        /// The queue's end.
+        max: i64,
+        /// Unconsumed messages.
+        lag: i64,
+        /// Those of them that consumers have fetched.
+        in_flight: i64,
+        /// The age of the oldest unconsumed message that the group's filter matches; `None` if there is none.
+        age_ms: Option<i64>,
+        /// How long that message has waited while the group consumed nothing of this queue.
+        stalled_ms: i64,
+        /// How long a push consumer that pops has held that message.
+        held_ms: i64,
+        /// That message, if the queue is stalled or the message is held.
+        message: Option<Message>,
+        /// Whether the later messages wait for it.
+        is_ordered: bool,
+        /// The client that holds the message or the queue's lock.
+        holder: Option<String>,
+        /// The message's deliveries, if the broker counts them.
+        attempt: Option<u32>,
+    }
+
+    /// A stored message.
+    Message {
+        /// The id that its producer gave it.
+        id: String,
+        /// The topic that it was sent to.
+        topic: String,
+        /// Its queue id and offset there, if known.
+        position: Option<(u32, i64)>,
+    }
+
+    /// A filter, and the messages that it does not match.
+    Unmatched {
+        /// The filter.
+        filter: String,
+        /// The number of messages that were tried.
+        sampled: u32,
+        /// Some of their tags; an empty one stands for messages without.
+        tags: BTreeSet<String>,
+    }
+
+    /// The messages of one topic.
+    TopicUse {
+        /// Messages in its queues.
+        stored: i64,
+        /// Those in queues beyond `readQueueNums`.
+        unreadable: i64,
+        /// The messages of the last minutes, by queue; empty if there were none.
+        recent: Vec<i64>,
+    }
+
+    /// A message that a group keeps failing to consume.
+    Retry {
+        /// The group.
+        group: String,
+        /// The message.
+        message: Message,
+        /// Its failed deliveries.
+        failures: u32,
+        /// The client that holds it now.
+        holder: Option<String>,
+    }
+
+    /// A topic in which messages wait for an operator.
+    Parked {
+        /// Their number.
+        count: i64,
+        /// The latest one.
+        latest: Message,
+        /// Its id by its position in the commit log.
+        latest_offset_id: String,
+        /// Its age.
+        latest_ago_ms: i64,
+    }
+
+    /// A broker name whose last process left a name server while it still took messages.
+    LostBroker {
+        /// That process.
+        address: String,
+        /// The time since then.
+        ago_ms: i64,
+    }
+
+    /// The open transactions of one producer group in one topic.
+    OpenTransactions {
+        /// The producer group; the topic for gRPC producers.
+        producer_group: String,
+        /// Their number.
+        count: u64,
+        /// The oldest one.
+        oldest: Message,
+        /// Its age.
+        age_ms: i64,
+    }
+}
+
+/// A field of GET_BROKER_CLUSTER_INFO. If the request has it, the response has it too: each [`LostBroker`] by its name, as JSON.
+pub const LOST_BROKERS: &str = "lostBrokers";
+
+/// The prefix of a filter that is an SQL92 expression.
+pub const SQL_PREFIX: &str = "SQL92: ";
+
+/// A filter in the form of [`Consumer::subscriptions`], in which equivalent lists of tags are equal.
+pub fn filter_text(is_tag: bool, expression: &str) -> String {
+    if !is_tag {
+        return format!("{SQL_PREFIX}{}", expression.trim());
+    }
+    let tags: BTreeSet<&str> = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty()).collect();
+    if tags.is_empty() { "*".to_owned() } else { Vec::from_iter(tags).join(" || ") }
+}
