@@ -136,3 +136,30 @@ groups:
         annotations:
           summary: "p99 send latency of {{ $labels.node_id }} is above 100 ms"
           description: The usual cause is a slow disk with SYNC_FLUSH, or a slow follower.
+
+  # The console exports the findings of mqadmin doctor: docs/troubleshooting.md.
+  - name: trireme-doctor
+    rules:
+      - alert: DoctorError
+        expr: trireme_doctor_finding{severity="error"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.rule }}: {{ $labels.consumer_group }} {{ $labels.topic }} {{ $labels.broker }}"
+          description: mqadmin doctor shows the evidence and the fix.
+
+      - alert: DoctorWarning
+        expr: trireme_doctor_finding{severity="warning"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.rule }}: {{ $labels.consumer_group }} {{ $labels.topic }} {{ $labels.broker }}"
+          description: mqadmin doctor shows the evidence and the fix.
+
+      - alert: DoctorSilent
+        expr: up{job="trireme-console"} == 0 or time() - trireme_doctor_last_check_timestamp_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports no findings, so the other doctor alerts cannot fire"
+          description: Start the console with metricsExporterType=PROM.

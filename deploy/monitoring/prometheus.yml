@@ -10,3 +10,6 @@ scrape_configs:
   - job_name: trireme-namesrv
     static_configs:
       - targets: ["namesrv-0:5557", "namesrv-1:5557"]
+  - job_name: trireme-console
+    static_configs:
+      - targets: ["console:5560"]

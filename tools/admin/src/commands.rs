@@ -26,6 +26,7 @@ pub(crate) const ALL: &[&Command] = &[
     &wait_for_replica::COMMAND,
     &ready::COMMAND,
     &backup::COMMAND,
+    &doctor::COMMAND,
     &broker_status::COMMAND,
     &query_msg_by_id::COMMAND,
     &query_msg_by_key::COMMAND,

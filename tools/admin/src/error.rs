@@ -87,6 +87,13 @@ impl AdminError {
         Self::Refused { peer: peer.to_owned(), code: answer.code, remark }
     }
 
+    /// Whether the server did not respond or cannot respond now, so that its last response may still hold.
+    pub fn is_silence(&self) -> bool {
+        matches!(self, Self::Remoting(_) | Self::BrokerUnknown { .. })
+            || self.is(ResponseCode::SystemBusy)
+            || self.is(ResponseCode::ServiceNotAvailable)
+    }
+
     /// Whether the peer refused with this code.
     pub fn is(&self, expected: ResponseCode) -> bool {
         matches!(self, Self::Refused { code, .. } if *code == expected.number())

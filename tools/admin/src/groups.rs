@@ -108,6 +108,21 @@ pub async fn running_info(
     session.body_of(address, request).await
 }
 
+/// Groups that RocketMQ creates for itself. Source: RocketMQ 5.3.3 `MixAll.isSysConsumerGroup` and `MixAll`'s names of groups.
+pub fn is_system_group(group: &str) -> bool {
+    const NAMES: [&str; 8] = [
+        "TOOLS_CONSUMER",
+        "SCHEDULE_CONSUMER",
+        "FILTERSRV_CONSUMER",
+        "__MONITOR_CONSUMER",
+        "SELF_TEST_C_GROUP",
+        "CID_ONS-HTTP-PROXY",
+        "CID_ONSAPI_PERMISSION",
+        "CID_ONSAPI_OWNER",
+    ];
+    group.starts_with(topic::SYSTEM_GROUP_PREFIX) || group == "CID_ONSAPI_PULL" || NAMES.contains(&group)
+}
+
 /// A group as Java shows it.
 pub fn config_text(config: &SubscriptionGroupConfig) -> String {
     format!(

@@ -10,6 +10,7 @@ mod backup;
 mod call;
 mod command;
 mod commands;
+pub mod doctor;
 mod error;
 mod export;
 pub mod groups;
@@ -34,6 +35,7 @@ mod topic_brokers;
 pub mod topics;
 pub mod trace;
 mod track;
+pub mod watch;
 
 use std::io::{BufWriter, IsTerminal, Write, stdout};
 use std::process::ExitCode;
@@ -44,6 +46,7 @@ pub use produce::queue_of_group;
 use protocol::version;
 
 use crate::call::{Call, Command};
+use crate::command::doctor::Verdict;
 use crate::options::{Given, JSON};
 use crate::output::{JsonLines, Text};
 use crate::printable::{Printable, printable};
@@ -105,6 +108,9 @@ fn run_command(command: &Command, words: &[String], out: &mut dyn Write) -> u8 {
         Ok(()) => DONE,
         Err(error) if is_closed_pipe(&error) => DONE,
         Err(error) => {
+            if let Some(Verdict(code)) = error.downcast_ref() {
+                return *code;
+            }
             let _ = out.flush();
             complain(&format!("mqadmin {}: {}\n", command.name, sentence(&error)));
             FAILED

@@ -9,7 +9,6 @@ use std::time::Duration;
 use admin::AdminError;
 use daemon::Properties;
 use parking_lot::Mutex;
-use protocol::ResponseCode;
 use protocol::body::{
     ConsumeStats, ConsumerConnection, GroupList, ProducerTableInfo, TopicRouteData, TopicStatsTable,
 };
@@ -26,9 +25,7 @@ const WEIGHT_MAX: usize = 100_000;
 
 /// Whether the server did not answer or cannot answer now, so that its last answer may still hold. Every other refusal is an answer.
 pub(crate) fn is_silence(error: &AdminError) -> bool {
-    matches!(error, AdminError::Remoting(_) | AdminError::BrokerUnknown { .. })
-        || error.is(ResponseCode::SystemBusy)
-        || error.is(ResponseCode::ServiceNotAvailable)
+    error.is_silence()
 }
 
 /// The brokers whose part of a page is old or missing.
@@ -221,6 +218,8 @@ impl<T: Weigh> Kept<T> {
 
 #[cfg(test)]
 mod tests {
+    use protocol::ResponseCode;
+
     use protocol::body::{MessageQueue, TopicOffset};
 
     use super::*;

@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Server;
-use crate::watch;
+use crate::{metrics, watch};
 
 /// Names the name servers when neither option nor file does.
 const NAMESRV_VARIABLE: &str = "NAMESRV_ADDR";
@@ -76,6 +76,9 @@ fn serve(arguments: &Arguments) -> Result<(), ConsoleError> {
         watch::start(&console, &tasks);
         let network = tls.over(&Network::Tcp);
         let server = Server::start(config.address(), &network, console.clone(), gate, &tasks)?;
+        if let Some(address) = config.metrics_address() {
+            metrics::start(address, &network, &console, &tasks)?;
+        }
         tls.watch(&tasks, &Runtime::system());
         let scheme = if config.is_https_only() { "https" } else { "http" };
         say(&format!("The console is at {scheme}://{}/", server.local_addr()));

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use auth::Credentials;
+use config::MetricsExporter;
 use daemon::Secret;
 use daemon::config::{effective, host_ip};
 use daemon::tls::{TlsKeys, TlsServerMode};
@@ -38,6 +39,12 @@ daemon::settings! {
         /// Semicolon-separated host names under which the console may be accessed, in addition to IP addresses and
         /// localhost.
         host_names: String = String::new(), "hostNames";
+        /// `PROM` serves the findings of `mqadmin doctor` as Prometheus metrics over HTTP; `DISABLE` turns the endpoint off.
+        metrics_exporter: MetricsExporter = MetricsExporter::Disable, "metricsExporterType";
+        /// IP address of the Prometheus metrics endpoint. If empty, all interfaces.
+        metrics_host: String = String::new(), "metricsPromExporterHost";
+        /// TCP port of the Prometheus metrics endpoint.
+        metrics_port: u16 = 5560, "metricsPromExporterPort";
     }
 }
 
@@ -58,6 +65,14 @@ impl Config {
         let is_address = host_ip(&console.bind_address).is_some();
         let bound =
             binding.check(is_address, "bindAddress", &console.bind_address, "an IP address of this machine");
+        let host = &console.metrics_host;
+        let is_host = host.is_empty() || host_ip(host).is_some();
+        let bound = bound.check(
+            is_host,
+            "metricsPromExporterHost",
+            host,
+            "an IP address of this machine, or nothing",
+        );
         Ok((Self { console, tls }, bound.finish()?))
     }
 
@@ -78,6 +93,13 @@ impl Config {
             host_ip(&self.console.bind_address).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             self.console.listen_port,
         )
+    }
+
+    /// The address of the metrics page, if it is enabled.
+    pub(crate) fn metrics_address(&self) -> Option<SocketAddr> {
+        let keys = &self.console;
+        let host = host_ip(&keys.metrics_host).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        (keys.metrics_exporter == MetricsExporter::Prom).then(|| SocketAddr::new(host, keys.metrics_port))
     }
 
     /// Whether browsers have to use `https`.

@@ -11,6 +11,7 @@ mod config;
 mod console;
 mod error;
 mod http;
+mod metrics;
 mod pages;
 mod refusal;
 #[cfg(test)]

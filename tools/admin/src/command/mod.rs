@@ -16,6 +16,7 @@ pub(crate) mod consumer_progress;
 pub(crate) mod consumer_status;
 pub(crate) mod delete_sub_group;
 pub(crate) mod delete_topic;
+pub(crate) mod doctor;
 pub(crate) mod export_configs;
 pub(crate) mod export_metadata;
 pub(crate) mod export_metrics;

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod backup;
+mod doctor;
 mod messages;
 mod pipes;
 mod story;

@@ -27,6 +27,7 @@ files! {
     "server.js" SCRIPT,
     "chart.js" SCRIPT,
     "parts.js" SCRIPT,
+    "findings.js" SCRIPT,
     "form.js" SCRIPT,
     "indent.js" SCRIPT,
     "pages/overview.js" SCRIPT,

@@ -25,6 +25,7 @@ mod users;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use admin::doctor::Scope;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -36,7 +37,7 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::directory::Masters;
-use crate::watch::now_ms;
+use crate::watch::{Findings, now_ms};
 
 /// Rows of a table in one answer at most.
 const ROWS_MAX: usize = 200;
@@ -53,9 +54,15 @@ pub(crate) async fn show(
     match what {
         "overview" => json(&overview::show(console).await),
         "topics" => json(&topics::show(console, values).await?),
-        "topic" => json(&topic::show(console, values.need("name")?).await?),
+        "topic" => {
+            let name = values.need("name")?;
+            diagnosed(console, topic::show(console, name).await?, Scope { topic: Some(name), group: None })
+        }
         "groups" => json(&groups::show(console, values).await?),
-        "group" => json(&group::show(console, values.need("name")?).await?),
+        "group" => {
+            let name = values.need("name")?;
+            diagnosed(console, group::show(console, name).await?, Scope { topic: None, group: Some(name) })
+        }
         "reset" => json(&reset::preview(console, values).await?),
         "messages" => json(&messages::find(console, values).await?.rows),
         "search" => json(&messages::find(console, values).await?),
@@ -98,6 +105,18 @@ pub(crate) async fn change(
     // The next request shows what was just created or deleted.
     console.directory.forget().await;
     answer
+}
+
+/// A page as JSON, with the findings that concern it.
+fn diagnosed(console: &Console, page: impl Serialize, scope: Scope<'_>) -> Result<Vec<u8>, ConsoleError> {
+    #[derive(Serialize)]
+    struct Diagnosed<T> {
+        #[serde(flatten)]
+        page: T,
+        #[serde(flatten)]
+        findings: Findings,
+    }
+    json(&Diagnosed { page, findings: console.watched.findings_of(scope) })
 }
 
 /// A value as JSON.

@@ -1,8 +1,9 @@
-//! The first page: the brokers, their traffic, events, and notices for the operator.
+//! The first page: the brokers, their traffic, events, and findings for the operator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use admin::doctor::headline;
 use protocol::header::RaftTransferLeaderRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::topics::{Kind, own_names};
 use crate::refusal::cause;
-use crate::watch::{ClusterView, Event, GroupView, Notice, Point, notices};
+use crate::watch::{ClusterView, Event, Findings, GroupView, Notice, Point};
 
 /// Groups that are shown here: those with the highest lag.
 const GROUPS: usize = 8;
@@ -20,6 +21,10 @@ const GROUPS: usize = 8;
 #[derive(Debug, Serialize)]
 pub(super) struct Overview {
     cluster: ClusterView,
+    /// The state of the cluster in one sentence; `None` before the first checkup.
+    headline: Option<String>,
+    #[serde(flatten)]
+    findings: Findings,
     notices: Vec<Notice>,
     events: Vec<Event>,
     /// Messages a second in and out, by broker name.
@@ -43,7 +48,8 @@ pub(super) struct Sketched {
 pub(super) async fn show(console: &Console) -> Overview {
     let cluster = console.watched.cluster.read().clone();
     let mut groups = console.watched.groups.all();
-    let notices = notices(&cluster, &groups);
+    let checkup = console.watched.checkup.read().clone();
+    let findings = checkup.as_ref().map(|checkup| checkup.all()).unwrap_or_default();
     let group_count = groups.len();
     groups.sort_by(|one, other| other.lag.cmp(&one.lag).then_with(|| one.name.cmp(&other.name)));
     groups.truncate(GROUPS);
@@ -60,7 +66,9 @@ pub(super) async fn show(console: &Console) -> Overview {
         _ => {}
     }
     Overview {
-        notices,
+        headline: checkup.map(|checkup| headline("The cluster", &checkup.findings)),
+        notices: findings.notices(),
+        findings,
         events: console.watched.events.lock().latest(),
         traffic: console
             .watched

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use admin::groups;
+use admin::groups::{self, is_system_group};
 use parking_lot::{Mutex, RwLock};
 use protocol::ResponseCode;
 use protocol::body::ConsumeStats;
@@ -207,21 +207,6 @@ fn view(
         topics: topics.into_values().collect(),
         late,
     })
-}
-
-/// Groups that RocketMQ creates for itself. Source: RocketMQ 5.3.3 `MixAll.isSysConsumerGroup` and `MixAll`'s names of groups.
-pub(crate) fn is_system_group(group: &str) -> bool {
-    const NAMES: [&str; 8] = [
-        "TOOLS_CONSUMER",
-        "SCHEDULE_CONSUMER",
-        "FILTERSRV_CONSUMER",
-        "__MONITOR_CONSUMER",
-        "SELF_TEST_C_GROUP",
-        "CID_ONS-HTTP-PROXY",
-        "CID_ONSAPI_PERMISSION",
-        "CID_ONSAPI_OWNER",
-    ];
-    group.starts_with(topic::SYSTEM_GROUP_PREFIX) || group == "CID_ONSAPI_PULL" || NAMES.contains(&group)
 }
 
 #[cfg(test)]

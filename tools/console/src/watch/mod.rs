@@ -1,29 +1,25 @@
 //! Polls the cluster, and keeps the figures over time, so that pages can show their course.
 //!
-//! `cluster` asks every broker, `groups` every consumer group in turn; `series` keeps figures over time; `notices` describes problems in
-//! words. Always true: the load of polling has a limit that does not depend on the cluster's size, and polls become rare while no page is
-//! open.
+//! `brokers` asks every broker, `groups` every consumer group in turn; `series` keeps values over time; `checkup` runs the doctor's rules.
+//! Always true: a poll that takes long is followed by a longer pause, and polls become rare while no page is open.
 
-mod cluster;
-mod events;
+mod brokers;
+mod checkup;
 mod groups;
-mod notices;
-mod rates;
 mod series;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use admin::doctor::Scope;
 use daemon::Tasks;
 use parking_lot::{Mutex, RwLock};
 
-pub(crate) use cluster::ClusterView;
-#[cfg(test)]
-pub(crate) use cluster::ReplicaView;
-pub(crate) use events::Event;
-pub(crate) use groups::{GroupView, TopicLag, is_system_group};
-pub(crate) use notices::{Notice, notices};
+pub(crate) use admin::groups::is_system_group;
+pub(crate) use admin::watch::{ClusterView, Event};
+pub(crate) use checkup::{Findings, Notice};
+pub(crate) use groups::{GroupView, TopicLag};
 pub(crate) use series::{Point, Series};
 
 use crate::console::Console;
@@ -41,11 +37,13 @@ pub(crate) struct Watched {
     /// The brokers at the last poll.
     pub cluster: RwLock<Arc<ClusterView>>,
     /// Their events.
-    pub events: Mutex<events::Events>,
+    pub events: Mutex<admin::watch::Events>,
     /// The rates of each broker name over time.
     pub traffic: Mutex<std::collections::BTreeMap<String, Series>>,
     /// Consumer groups.
     pub groups: groups::Groups,
+    /// The findings; `None` until the first checkup has ended.
+    pub checkup: RwLock<Option<Arc<checkup::Checkup>>>,
     last_asked: AtomicI64,
 }
 
@@ -53,6 +51,12 @@ impl Watched {
     /// Notes a request of an open page.
     pub fn note_asked(&self, now: i64) {
         self.last_asked.store(now, Ordering::Relaxed);
+    }
+
+    /// The findings that concern a topic or a group.
+    pub fn findings_of(&self, scope: Scope<'_>) -> Findings {
+        let checkup = self.checkup.read().clone();
+        checkup.map(|checkup| checkup.of(scope)).unwrap_or_default()
     }
 
     fn period(&self, now: i64) -> Duration {
@@ -65,7 +69,11 @@ impl Watched {
 pub(crate) fn start(console: &Arc<Console>, tasks: &Tasks) {
     let of_cluster = Arc::clone(console);
     tasks.spawn("watch brokers", |shutdown| async move {
-        let _ = shutdown.token().run_until_cancelled(Box::pin(cluster::watch(&of_cluster))).await;
+        let _ = shutdown.token().run_until_cancelled(Box::pin(brokers::watch(&of_cluster))).await;
+    });
+    let checked = Arc::clone(console);
+    tasks.spawn("checkups", |shutdown| async move {
+        let _ = shutdown.token().run_until_cancelled(Box::pin(checkup::watch(&checked))).await;
     });
     let of_groups = Arc::clone(console);
     tasks.spawn("watch groups", |shutdown| async move {

@@ -2,6 +2,7 @@
 
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
+import { findings } from "../findings.js";
 import { form, tell } from "../form.js";
 import { button, choice, facts, heading, isIncomplete, missing, section, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
@@ -54,6 +55,7 @@ export default function group(route) {
         data.dead > 0 && h("a", { class: "button", href: to("dead-letters", name) }, several(data.dead, "dead letter")),
         route.mayChange && [button("Edit", () => edit(route, data)), button("Delete", remove, "danger quiet")]),
       missing(data.late),
+      findings(data),
       h("p", { class: "lead" }, verdict(data)),
       chart({ points: course(data, span), names: ["lag", "consumed / s"], spanMs: span === "day" ? 3600000 : 120000 }),
       h("div", { class: "tools" }, choice(span, [["recent", "Last 15 minutes"], ["day", "Last 24 hours"]], "Time range", (value) => { span = value; route.refresh(); }),

@@ -2,6 +2,7 @@
 
 import { chart, sketch } from "../chart.js";
 import { h } from "../dom.js";
+import { findings } from "../findings.js";
 import { form, tell } from "../form.js";
 import { button, lag, missing, section, state, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
@@ -16,22 +17,6 @@ const isLate = (replica) => replica.is_alive && replica.missed > 0;
 function age({ name_servers: servers }) {
   const seen = Math.max(0, ...servers.map((server) => server.seen));
   return seen > 0 && servers.every((server) => server.missed > 0) ? `; the list of brokers is ${span(Date.now() - seen)} old` : "";
-}
-
-/** The state of the whole in a sentence. */
-function verdict({ cluster, notices }) {
-  if (!cluster.at) return "Connecting to the cluster.";
-  if (!cluster.brokers.length) {
-    const hasAnswered = cluster.name_servers.some((server) => server.seen);
-    return hasAnswered ? "No broker has registered with the name server." : "No name server has responded yet.";
-  }
-  const replicas = cluster.brokers.flatMap((broker) => broker.replicas);
-  const silent = replicas.filter((replica) => !replica.is_alive).length;
-  // A replica that is late may lead: that is not known before it has missed several looks.
-  const leaderless = cluster.brokers.filter((broker) => !broker.replicas.some((replica) => replica.is_leader || isLate(replica))).length;
-  if (leaderless) return `${leaderless} of ${several(cluster.brokers.length, "broker")} ${leaderless === 1 ? "is" : "are"} not accepting messages.`;
-  if (silent) return `All brokers are accepting messages. ${silent} of ${several(replicas.length, "replica")} ${silent === 1 ? "is" : "are"} unreachable.`;
-  return notices.length ? "All brokers are accepting messages." : "The cluster is healthy.";
 }
 
 /** The sum of all brokers: at each time, what each had last by then. One whose figures stand still has fewer points. */
@@ -115,10 +100,9 @@ export default function overview(route) {
     load: () => ask("overview"),
     draw: (data) => {
       return [
-        h("header", { class: "verdict" }, h("h1", {}, verdict(data)),
+        h("header", { class: "verdict" }, h("h1", {}, data.headline ?? "Checking the cluster."),
           h("p", {}, `${several(data.topic_count, "topic")}, ${several(data.group_count, "consumer group")}${age(data.cluster)}`)),
-        data.notices.length > 0 && h("ul", { class: "notices" }, data.notices.map((notice) =>
-          h("li", { class: notice.is_bad ? "bad" : "warn" }, notice.link ? h("a", { href: to(...notice.link.split("/")) }, notice.text) : notice.text))),
+        findings(data),
         chart({ points: sum(data.traffic), names: ["in / s", "out / s"], marks: data.events.filter((event) => event.is_leader).map(({ at, broker: name }) => ({ at, text: `new leader of ${name}` })).reverse() }),
         section("Brokers", missing(Object.fromEntries(Object.entries(data.late).filter(([name]) => refusal(data, name)))), h("div", { class: "table" }, data.cluster.brokers.map((one) => broker(one, data)))),
         h("div", { class: "pair" },

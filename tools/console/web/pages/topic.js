@@ -1,6 +1,7 @@
 // One topic: its queues, who consumes it, a test message.
 
 import { h } from "../dom.js";
+import { findings } from "../findings.js";
 import { form, tell } from "../form.js";
 import { button, facts, heading, missing, section, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
@@ -35,6 +36,7 @@ export default function topic(route) {
         h("a", { class: "button", href: `#/messages?topic=${encodeURIComponent(name)}` }, "Messages"),
         route.mayChange && data.kind === "own" && [button("Send a message", () => send(route, name), "primary"), button("Edit", () => edit(route, data)), button("Delete", remove, "danger quiet")]),
       missing(data.late),
+      findings(data),
       facts({
         "Messages in / s": data.queues.length > 0 && rate(data.rate),
         Retained: data.queues.length > 0 && count(data.queues.reduce((all, queue) => all + queue.max - queue.min, 0)),

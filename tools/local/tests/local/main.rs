@@ -3,6 +3,7 @@
 mod browser;
 mod console;
 mod console_clients;
+mod console_findings;
 mod console_messages;
 mod console_users;
 mod mqlocal;

@@ -7,15 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use admin::AdminError;
+use futures_util::future::join_all;
 use protocol::body::{Body, ClusterInfo, KVTable, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
-use crate::answers::is_silence;
-use crate::console::{Console, ask_all};
+use crate::error::AdminError;
+use crate::session::{MASTER_ID, Session};
+use crate::text::now_millis;
 use crate::watch::rates::Rates;
-use crate::watch::{PERIOD, Point, now_ms};
 
 /// An answer that takes longer counts as missed.
 const ANSWER_MAX: Duration = Duration::from_millis(1500);
@@ -23,12 +23,10 @@ const ANSWER_MAX: Duration = Duration::from_millis(1500);
 const MISSES_MAX: u32 = 3;
 /// How long a server stays in the view after the last name server has removed it.
 const REMEMBERED_MS: i64 = 10 * 60_000;
-/// The id of a master.
-const MASTER_ID: i64 = 0;
 
 /// The cluster at one point in time.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct ClusterView {
+pub struct ClusterView {
     /// When, in milliseconds since 1970; 0 before the first poll.
     pub at: i64,
     /// The name servers.
@@ -39,7 +37,7 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     /// Whether a server missed the last poll and does not count as down yet. Then the next poll comes soon.
-    fn is_waiting(&self) -> bool {
+    pub fn is_waiting(&self) -> bool {
         let replicas = self.brokers.iter().flat_map(|broker| &broker.replicas);
         self.name_servers.iter().any(|server| server.is_alive && server.missed > 0)
             || replicas.into_iter().any(ReplicaView::is_late)
@@ -48,8 +46,10 @@ impl ClusterView {
 
 /// One name server.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct NameServerView {
+pub struct NameServerView {
+    /// `host:port`.
     pub address: String,
+    /// Whether it does not count as down.
     pub is_alive: bool,
     /// When it answered last; 0 when it never did.
     pub seen: i64,
@@ -59,13 +59,16 @@ pub(crate) struct NameServerView {
 
 /// All processes that share a broker name.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct BrokerView {
+pub struct BrokerView {
+    /// The name of its cluster.
     pub cluster: String,
+    /// The broker name.
     pub name: String,
     /// Whether the replicas elect their leader.
     pub is_raft: bool,
     /// The term, in Raft mode.
     pub term: i64,
+    /// Its processes, by name.
     pub replicas: Vec<ReplicaView>,
 }
 
@@ -83,23 +86,30 @@ impl BrokerView {
 
 /// One broker process.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct ReplicaView {
+pub struct ReplicaView {
     /// `n0` in Raft mode, else `master` or `slave 1`.
     pub name: String,
+    /// `host:port`.
     pub address: String,
+    /// Whether it does not count as down.
     pub is_alive: bool,
+    /// Whether it accepts messages.
     pub is_leader: bool,
     /// When it answered last.
     pub seen: i64,
     /// Polls in a row that it has missed. The figures are from the time `seen`.
     pub missed: u32,
+    /// Its release.
     pub version: String,
+    /// The time of its startup.
     pub booted: i64,
-    /// Messages a second.
+    /// Messages stored a second.
     pub put_rate: f32,
+    /// Messages delivered a second.
     pub get_rate: f32,
-    /// Messages since midnight.
+    /// Messages stored since midnight.
     pub put_today: u64,
+    /// Messages delivered since midnight.
     pub get_today: u64,
     /// Part of the disk that is used, 0 to 1.
     pub disk: f32,
@@ -147,41 +157,22 @@ enum Raft {
     Some(Box<RaftStatusBody>),
 }
 
-/// Polls until it is dropped.
-pub(crate) async fn watch(console: &Console) {
-    let mut rates = Rates::default();
-    loop {
-        let last = console.watched.cluster.read().clone();
-        let view = look(console, &last, &mut rates).await;
-        console.watched.events.lock().take(&view);
-        {
-            let mut traffic = console.watched.traffic.lock();
-            for broker in &view.brokers {
-                let sum = |of: fn(&ReplicaView) -> f32| broker.replicas.iter().map(of).sum();
-                let point = Point(view.at, sum(|one| one.put_rate), sum(|one| one.get_rate));
-                traffic.entry(broker.name.clone()).or_default().add(point);
-            }
-            traffic.retain(|name, _| view.brokers.iter().any(|broker| broker.name == *name));
-        }
-        let period = if view.is_waiting() { PERIOD } else { console.watched.period(view.at) };
-        *console.watched.cluster.write() = view.into();
-        tokio::time::sleep(period).await;
-    }
-}
-
-async fn look(console: &Console, last: &ClusterView, rates: &mut Rates) -> ClusterView {
+/// Polls once. `last` is the result of the poll before.
+pub async fn look(session: &Session, last: &ClusterView, rates: &mut Rates) -> ClusterView {
     let request = || RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
-    let addresses = console.session.name_servers().unwrap_or_default().to_vec();
-    let answers = ask_all(addresses.clone(), |address| ask::<ClusterInfo>(console, address, request())).await;
-    let now = now_ms();
+    let addresses = session.name_servers().unwrap_or_default().to_vec();
+    let answers =
+        join_all(addresses.iter().map(|address| ask::<ClusterInfo>(session, address.clone(), request())))
+            .await;
+    let now = now_millis();
     let name_servers = addresses.into_iter().zip(&answers);
     let name_servers = name_servers.map(|(address, answer)| name_server(address, answer.is_ok(), last, now));
     let name_servers = name_servers.collect();
     let places = places(answers.into_iter().filter_map(Result::ok), last);
-    let reports = ask_all(places, |place| async move {
-        let report = if place.id.is_some() { poll(console, place.address.clone()).await } else { None };
+    let reports = join_all(places.into_iter().map(|place| async move {
+        let report = if place.id.is_some() { poll(session, place.address.clone()).await } else { None };
         (place, report)
-    });
+    }));
     ClusterView { at: now, name_servers, brokers: brokers(reports.await, last, now, rates) }
 }
 
@@ -280,14 +271,14 @@ fn places(infos: impl Iterator<Item = ClusterInfo>, last: &ClusterView) -> Vec<B
     places
 }
 
-async fn poll(console: &Console, address: String) -> Option<Report> {
+async fn poll(session: &Session, address: String) -> Option<Report> {
     let figures =
-        ask::<KVTable>(console, address.clone(), RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo));
-    let raft = ask::<RaftStatusBody>(console, address, RemotingCommand::request(RequestCode::RaftStatus));
+        ask::<KVTable>(session, address.clone(), RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo));
+    let raft = ask::<RaftStatusBody>(session, address, RemotingCommand::request(RequestCode::RaftStatus));
     let (figures, raft) = tokio::join!(figures, raft);
     let raft = match raft {
         Ok(raft) => Raft::Some(Box::new(raft)),
-        Err(error) if error.as_ref().is_none_or(is_silence) => Raft::Late,
+        Err(error) if error.as_ref().is_none_or(AdminError::is_silence) => Raft::Late,
         // A broker without a Raft group refuses this request, and so does RocketMQ's.
         Err(_) => Raft::None,
     };
@@ -296,17 +287,17 @@ async fn poll(console: &Console, address: String) -> Option<Report> {
 
 /// The error is `None` when the answer took too long.
 async fn ask<B: Body>(
-    console: &Console,
+    session: &Session,
     address: String,
     request: RemotingCommand,
 ) -> Result<B, Option<AdminError>> {
-    let answer = tokio::time::timeout(ANSWER_MAX, console.session.body_of(&address, request)).await;
+    let answer = tokio::time::timeout(ANSWER_MAX, session.body_of(&address, request)).await;
     answer.map_err(|_| None)?.map_err(Some)
 }
 
 /// The last known state of a process that did not answer this time.
 fn missing(place: &BrokerProcess, before: Option<&ReplicaView>) -> ReplicaView {
-    // The console does not poll a member that no name server lists. Its leader reports whether it is up.
+    // A member that no name server lists is not polled. Its leader reports whether it is up.
     let Some(id) = place.id else { return before.cloned().unwrap_or_default() };
     let new = || ReplicaView { name: called(id), address: place.address.clone(), ..ReplicaView::default() };
     let known = before.cloned().unwrap_or_else(new);

@@ -11,7 +11,7 @@ const EVENTS_MAX: usize = 200;
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Event {
+pub struct Event {
     /// When it was seen, in milliseconds since 1970.
     pub at: i64,
     /// The broker name.
@@ -24,7 +24,7 @@ pub(crate) struct Event {
 
 /// The last events, and the state that the next poll is compared with.
 #[derive(Debug, Default)]
-pub(crate) struct Events {
+pub struct Events {
     kept: VecDeque<Event>,
     leaders: BTreeMap<String, String>,
     silent: BTreeMap<String, bool>,

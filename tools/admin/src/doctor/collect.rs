@@ -1,0 +1,268 @@
+//! Takes a snapshot: asks all name servers, then all brokers that they list, each concurrently.
+//!
+//! Always true: requests go only to addresses that a name server lists. Their number grows with the brokers, not with topics or groups,
+//! except for brokers without diagnostics (`fallback`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use daemon::Properties;
+use diagnostics::{Diagnostics, LOST_BROKERS, LostBroker};
+use futures_util::future::join_all;
+use protocol::body::{
+    Body, BrokerData, ClusterInfo, KVTable, TopicConfigSerializeWrapper, TopicList, TopicRouteData,
+};
+use protocol::header::GetRouteInfoRequestHeader;
+use protocol::{RemotingCommand, RequestCode, ResponseCode, perm};
+
+use super::fallback;
+use super::rules::Options;
+use super::snapshot::{Broker, Failure, FailureKind, NameServer, Process, Routes, Snapshot, Tables};
+use crate::error::AdminError;
+use crate::session::{MASTER_ID, Session, read_body};
+use crate::text::now_millis;
+
+/// How long a server may take to respond.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause before a cluster that seems to be in a failover is asked again. An election takes less.
+const SECOND_LOOK_AFTER: Duration = Duration::from_millis(600);
+/// How long a broker name is missed if only earlier snapshots know it.
+const MISSED_MS: i64 = 600_000;
+
+/// Asks the cluster. The `previous` snapshot shows which broker names have disappeared, where the name servers do not say so.
+pub async fn collect(session: &Session, options: &Options, previous: Option<&Snapshot>) -> Snapshot {
+    let mut snapshot = look(session, options).await;
+    if is_changing(&snapshot) {
+        tokio::time::sleep(SECOND_LOOK_AFTER).await;
+        snapshot = look(session, options).await;
+    }
+    snapshot.lost = lost(&snapshot, previous);
+    snapshot
+}
+
+fn lost(snapshot: &Snapshot, previous: Option<&Snapshot>) -> BTreeMap<String, LostBroker> {
+    let routes = snapshot.name_servers.iter().filter_map(|server| server.routes.as_ref().ok());
+    let reported: Vec<_> = routes.filter_map(|routes| routes.lost.clone()).collect();
+    let mut lost: BTreeMap<String, LostBroker> = match previous.filter(|_| reported.is_empty()) {
+        None => reported.into_iter().flatten().collect(),
+        Some(previous) => {
+            let as_lost = |broker: &Broker| LostBroker { address: broker.address().to_owned(), ago_ms: 0 };
+            let listed = previous.brokers.iter().map(|broker| (broker.name.clone(), as_lost(broker)));
+            let aged = previous.lost.clone().into_iter().chain(listed).map(|(name, lost)| {
+                (name, LostBroker { ago_ms: lost.ago_ms + snapshot.at_ms - previous.at_ms, ..lost })
+            });
+            aged.filter(|(_, lost)| lost.ago_ms < MISSED_MS).collect()
+        }
+    };
+    snapshot.brokers.iter().for_each(|broker| _ = lost.remove(&broker.name));
+    lost
+}
+
+/// Whether the snapshot may have caught a failover, a shutdown or a registration halfway.
+fn is_changing(snapshot: &Snapshot) -> bool {
+    let routes = snapshot.name_servers.iter().filter_map(|server| server.routes.as_ref().ok());
+    let mut routes = routes.map(|routes| (&routes.brokers, &routes.topics));
+    let first = routes.next();
+    let is_changing = |broker: &Broker| {
+        broker.unreachable.values().any(|failure| failure.kind == FailureKind::Down)
+            || (broker.unreachable.is_empty() && (broker.tables.is_none() || !broker.gaps.is_empty()))
+    };
+    routes.any(|other| Some(other) != first) || snapshot.brokers.iter().any(is_changing)
+}
+
+async fn look(session: &Session, options: &Options) -> Snapshot {
+    let addresses = session.name_servers().unwrap_or_default();
+    let responses = join_all(addresses.iter().map(|address| routes(session, address))).await;
+    let name_servers: Vec<NameServer> = addresses
+        .iter()
+        .cloned()
+        .zip(responses)
+        .map(|(address, routes)| NameServer { address, routes })
+        .collect();
+    let mut listed = BTreeMap::<&str, Vec<&BrokerData>>::new();
+    for routes in name_servers.iter().filter_map(|server| server.routes.as_ref().ok()) {
+        routes.brokers.iter().for_each(|(name, data)| listed.entry(name).or_default().push(data));
+    }
+    let brokers = join_all(listed.values().map(|entries| broker(session, entries, options))).await;
+    Snapshot { name_servers, brokers, lost: BTreeMap::new(), at_ms: now_millis() }
+}
+
+async fn routes(session: &Session, address: &str) -> Result<Routes, Failure> {
+    let server = Server { session, address };
+    let (info, topics) = tokio::join!(
+        server
+            .ask(RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true")),
+        server.get::<TopicList>(RequestCode::GetAllTopicListFromNameServer),
+    );
+    let response = info?;
+    let info: ClusterInfo = server.decode(&response)?;
+    // Every broker has the topic that is named after its cluster, and `wipeWritePerm` changes all topics of a broker.
+    let route = |cluster: &String| {
+        let header = GetRouteInfoRequestHeader {
+            topic: cluster.as_str().into(),
+            accept_standard_json_only: Some(true),
+        };
+        server
+            .body::<TopicRouteData>(RemotingCommand::request_with(RequestCode::GetRouteInfoByTopic, &header))
+    };
+    let queues = join_all(info.cluster_addr_table.keys().map(route)).await;
+    let queues = queues.into_iter().flatten().flat_map(|route| route.queue_datas);
+    let read_only = queues.filter(|queues| perm::is_readable(queues.perm) && !perm::is_writable(queues.perm));
+    Ok(Routes {
+        brokers: info.broker_addr_table,
+        lost: response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok()),
+        topics: topics.ok().map(|list| list.topic_list.into_iter().collect()),
+        read_only: read_only.map(|queues| queues.broker_name).collect(),
+    })
+}
+
+/// Asks all processes of a broker name. `entries` has what each name server lists.
+async fn broker(session: &Session, entries: &[&BrokerData], options: &Options) -> Broker {
+    let listed: Vec<(&i64, &String)> = entries.iter().flat_map(|entry| &entry.broker_addrs).collect();
+    let addresses: BTreeSet<&String> = listed.iter().map(|(_, address)| *address).collect();
+    let responses = join_all(addresses.iter().map(|address| process(Server { session, address }))).await;
+    let mut broker = Broker {
+        cluster: entries[0].cluster.clone(),
+        name: entries[0].broker_name.clone(),
+        ..Broker::default()
+    };
+    for (address, response) in addresses.into_iter().zip(responses) {
+        match response {
+            Ok((process, gaps)) => {
+                let is_listed_master = listed.contains(&(&MASTER_ID, address));
+                broker.processes.push(Process { is_listed_master, ..process });
+                broker.gaps.extend(gaps);
+            }
+            Err(failure) => _ = broker.unreachable.insert(address.clone(), failure),
+        }
+    }
+    let address = broker.leader().map(|leader| leader.address.clone());
+    if let Some(leader) =
+        broker.processes.iter_mut().find(|process| Some(&process.address) == address.as_ref())
+    {
+        match tables(session, leader, options).await {
+            Ok(tables) => broker.tables = Some(tables),
+            Err(failure) => broker.gaps.push(format!("topics and groups: {}", failure.text)),
+        }
+    }
+    broker
+}
+
+/// One process, and what it did not tell.
+async fn process(server: Server<'_>) -> Result<(Process, Vec<String>), Failure> {
+    let began_ms = now_millis();
+    let (runtime, settings, raft, ha, (diagnostics, ended_ms)) = tokio::join!(
+        server.get::<KVTable>(RequestCode::GetBrokerRuntimeInfo),
+        server.ask(RemotingCommand::request(RequestCode::GetBrokerConfig)),
+        server.get(RequestCode::RaftStatus),
+        server.get(RequestCode::GetBrokerHaStatus),
+        async { (server.ask(RemotingCommand::request(RequestCode::GetDiagnostics)).await, now_millis()) },
+    );
+    let (runtime, settings) = (runtime?.table, settings?);
+    let settings = Properties::parse(&String::from_utf8_lossy(&settings.body)).unwrap_or_default();
+    let mut process = Process {
+        address: server.address.to_owned(),
+        runtime,
+        settings: settings.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        ha: ha.ok(),
+        ..Process::default()
+    };
+    // A broker outside a Raft group refuses the request, and so does RocketMQ's.
+    match raft {
+        Ok(raft) => process.raft = Some(raft),
+        Err(failure) if matches!(failure.kind, FailureKind::Down | FailureKind::TimedOut) => {
+            return Err(failure);
+        }
+        Err(_) => {}
+    }
+    let malformed = |error: serde_json::Error| Failure { kind: FailureKind::Other, text: error.to_string() };
+    let mut gaps = Vec::new();
+    match diagnostics
+        .and_then(|response| serde_json::from_slice::<Diagnostics>(&response.body).map_err(malformed))
+    {
+        Ok(diagnostics) => {
+            process.clock_ahead_ms = Some((diagnostics.now_ms - ended_ms, diagnostics.now_ms - began_ms));
+            process.diagnostics = Some(diagnostics);
+        }
+        Err(failure) if failure.kind == FailureKind::Unsupported => process.is_without_diagnostics = true,
+        Err(failure) => gaps.push(format!("diagnostics: {}", failure.text)),
+    }
+    let now_ms = process.diagnostics.as_ref().map_or(ended_ms, |diagnostics| diagnostics.now_ms);
+    let first_message_ms = process.statistic("earliestMessageTimeStamp").unwrap_or(0);
+    let restart_ms =
+        process.statistic::<i64>("bootTimestamp").filter(|at_ms| (1..*at_ms).contains(&first_message_ms));
+    process.restarted_ms = restart_ms.map(|at_ms| now_ms - at_ms);
+    Ok((process, gaps))
+}
+
+/// Asks the leader for its tables, and moves the state of its messages there.
+async fn tables(session: &Session, leader: &mut Process, options: &Options) -> Result<Tables, Failure> {
+    let messages = leader.diagnostics.as_mut().and_then(|diagnostics| diagnostics.messages.take());
+    let server = Server { session, address: &leader.address };
+    let (topics, groups) = tokio::join!(
+        server.get::<TopicConfigSerializeWrapper>(RequestCode::GetAllTopicConfig),
+        server.get(RequestCode::GetAllSubscriptionGroupConfig),
+    );
+    let mut tables = Tables { topics: topics?.topic_config_table, groups: groups?, ..Tables::default() };
+    match (&leader.diagnostics, messages) {
+        (Some(diagnostics), Some(messages)) => {
+            (tables.consumers, tables.messages) = (diagnostics.consumers.clone(), messages);
+        }
+        _ => Box::pin(fallback::complete(server, leader, &mut tables, options)).await?,
+    }
+    Ok(tables)
+}
+
+/// One server, with a short timeout.
+#[derive(Clone, Copy)]
+pub(super) struct Server<'a> {
+    session: &'a Session,
+    address: &'a str,
+}
+
+impl Server<'_> {
+    /// Any response, a refusal too.
+    pub async fn exchange(self, request: RemotingCommand) -> Result<RemotingCommand, Failure> {
+        match tokio::time::timeout(TIMEOUT, self.session.exchange(self.address, request)).await {
+            Ok(response) => response.map_err(|error| failure(&error)),
+            Err(_) => {
+                let text = format!("{} did not respond within {} s", self.address, TIMEOUT.as_secs());
+                Err(Failure { kind: FailureKind::TimedOut, text })
+            }
+        }
+    }
+
+    pub async fn ask(self, request: RemotingCommand) -> Result<RemotingCommand, Failure> {
+        self.success(self.exchange(request).await?)
+    }
+
+    pub fn success(self, response: RemotingCommand) -> Result<RemotingCommand, Failure> {
+        if ResponseCode::Success == response.code {
+            return Ok(response);
+        }
+        Err(failure(&AdminError::refused(self.address, response)))
+    }
+
+    pub fn decode<B: Body>(self, response: &RemotingCommand) -> Result<B, Failure> {
+        read_body(self.address, response).map_err(|error| failure(&error))
+    }
+
+    pub async fn body<B: Body>(self, request: RemotingCommand) -> Result<B, Failure> {
+        self.decode(&self.ask(request).await?)
+    }
+
+    async fn get<B: Body>(self, code: RequestCode) -> Result<B, Failure> {
+        self.body(RemotingCommand::request(code)).await
+    }
+}
+
+fn failure(error: &AdminError) -> Failure {
+    let kind = match error {
+        AdminError::Remoting(_) => FailureKind::Down,
+        _ if error.is(ResponseCode::ServiceNotAvailable) => FailureKind::Down,
+        _ if error.is(ResponseCode::NoPermission) => FailureKind::Denied,
+        _ if error.is(ResponseCode::RequestCodeNotSupported) => FailureKind::Unsupported,
+        _ => FailureKind::Other,
+    };
+    Failure { kind, text: error.to_string() }
+}

@@ -1,0 +1,256 @@
+//! Rules about single broker processes: disks, clocks, certificates, logins and permissions.
+
+use std::collections::BTreeMap;
+
+use diagnostics::{Diagnostics, Refusal};
+use protocol::perm;
+
+use super::Exam;
+use crate::doctor::finding::Severity::{Error, Warning};
+use crate::doctor::finding::Subject;
+use crate::doctor::snapshot::{Broker, Process};
+use crate::doctor::words::{host, list, several, span};
+
+const MINUTE_MS: i64 = 60_000;
+const HOUR_MS: i64 = 60 * MINUTE_MS;
+const DAY_MS: i64 = 24 * HOUR_MS;
+/// A disk is slow if it was so in this many of the last 30 seconds, or if most messages take this long.
+const SLOW_SECONDS: u32 = 8;
+const SLOW_PUT_MS: i64 = 100;
+/// Clocks that differ by more than this move delivery times and invisible times noticeably.
+const SKEW_MS: i64 = 2_000;
+
+pub(super) fn check(exam: &mut Exam<'_>) {
+    for broker in &exam.snapshot.brokers {
+        for process in &broker.processes {
+            disk_usage(exam, broker, process);
+        }
+        broker.leader().into_iter().for_each(|leader| services(exam, broker, leader));
+    }
+    for (broker, process, diagnostics) in exam.snapshot.diagnosed() {
+        slowness(exam, broker, process, diagnostics);
+        certificates(exam, broker, process, diagnostics);
+    }
+    clocks(exam);
+    refusals(exam);
+}
+
+fn subject<'a>(broker: &'a Broker, process: &Process) -> Subject<'a> {
+    Subject { server: Some(process.title()), ..Subject::broker(&broker.name) }
+}
+
+fn disk_usage(exam: &mut Exam<'_>, broker: &Broker, process: &Process) {
+    let ratio = |key| process.statistic::<f64>(key).unwrap_or(0.0);
+    let used = ratio("commitLogDiskRatio").max(ratio("consumeQueueDiskRatio")) * 100.0;
+    let limit = |key, default: f64| process.setting(key).unwrap_or(default);
+    let (refusing, forced) =
+        (limit("diskSpaceWarningLevelRatio", 90.0), limit("diskSpaceCleanForciblyRatio", 85.0));
+    let disk = process.diagnostics.as_ref().map(|diagnostics| &diagnostics.disk);
+    let full_in_ms = disk.and_then(|disk| disk.full_in_ms);
+    let is_soon = full_in_ms.is_some_and(|ms| ms < HOUR_MS / 2 || (ms < 4 * HOUR_MS && used > 50.0));
+    let (severity, rule, effect) = if disk.map_or(used > refusing, |disk| disk.is_full) {
+        (Error, "disk-full", "it rejects messages".to_owned())
+    } else if used > forced && process.setting("cleanFileForciblyEnable") != Some(false) {
+        (
+            Error,
+            "disk-filling",
+            format!("messages are deleted before they expire, and above {refusing} % rejected"),
+        )
+    } else if used > limit("diskMaxUsedSpaceRatio", 75.0) || is_soon {
+        (Warning, "disk-filling", format!("above {refusing} % messages are rejected"))
+    } else {
+        return;
+    };
+    let finding =
+        exam.add(severity, rule, subject(broker, process), format!("the disk is {used:.0} % full: {effect}"));
+    if let Some(ms) = full_in_ms.filter(|ms| *ms > 0) {
+        finding.evidence(format!("at the current rate it is full in {}", span(ms)));
+    }
+    let hours: i64 = process.setting("fileReservedTime").unwrap_or(72);
+    finding
+        .advice(format!("add disk space. Or shorten the retention of {hours} h, which deletes older messages even if they are unconsumed:"))
+        .put_setting(&process.address, "fileReservedTime", (hours / 2).max(1))
+        .mqadmin("deleteExpiredCommitLog", &[("-b", &process.address)]);
+}
+
+fn slowness(exam: &mut Exam<'_>, broker: &Broker, process: &Process, diagnostics: &Diagnostics) {
+    let disk = &diagnostics.disk;
+    let recent =
+        diagnostics.replication.unhealthy_ago_ms.iter().filter(|(_, ago_ms)| **ago_ms < 10 * MINUTE_MS);
+    let (slow_disk, others): (Vec<_>, Vec<_>) = recent.partition(|(reason, _)| *reason == "slow_disk");
+    let is_slow = disk.slow_seconds >= SLOW_SECONDS;
+    let are_puts_slow = process.is_leader() && disk.median_put_ms >= SLOW_PUT_MS;
+    if is_slow || are_puts_slow || !slow_disk.is_empty() {
+        // One slow sync is enough to transfer the leadership, and a busy machine has some.
+        let severity = Warning.once(is_slow || (are_puts_slow && !exam.is_settling(broker)));
+        let summary = if is_slow || !are_puts_slow {
+            "the disk is slow"
+        } else {
+            "its disk or its replication is slow"
+        };
+        let finding = exam.add(severity, "disk-slow", subject(broker, process), summary);
+        if disk.slow_seconds > 0 {
+            finding.evidence(format!(
+                "writes waited in {} of the last 30 seconds, for {} ms and more",
+                disk.slow_seconds, disk.slowest_ms
+            ));
+        }
+        if are_puts_slow {
+            finding.evidence(format!(
+                "half of the last minute's messages took over {} ms to store",
+                disk.median_put_ms
+            ));
+        }
+        for (_, ago_ms) in slow_disk {
+            finding.evidence(format!("it gave up its leadership for that reason {} ago", span(*ago_ms)));
+        }
+        finding
+            .advice("find what else uses the disk, or replace it.")
+            .on_host(host(&process.address), "iostat -x 1 5");
+        if process.raft.as_ref().is_some_and(|raft| raft.ready) {
+            finding.mqadmin("transferLeader", &[("-b", &process.address)]);
+        }
+    }
+    for (reason, ago_ms) in others {
+        let summary = format!("gave up its leadership {} ago: {}", span(*ago_ms), reason.replace('_', " "));
+        exam.add(Warning.once(reason != "stalls"), "machine-unhealthy", subject(broker, process), summary)
+            .advice("see its log, and docs/operations.md, \"An unhealthy machine\".");
+    }
+}
+
+fn certificates(exam: &mut Exam<'_>, broker: &Broker, process: &Process, diagnostics: &Diagnostics) {
+    for certificate in &diagnostics.certificates {
+        let path = &certificate.path;
+        let (severity, summary) = match (&certificate.error, certificate.expires_in_ms) {
+            (Some(error), _) => (
+                Warning,
+                format!("the certificate {path} cannot be loaded, so a restart would fail: {error}"),
+            ),
+            (_, Some(ms @ ..0)) => (Error, format!("the certificate {path} expired {} ago", span(-ms))),
+            (_, Some(ms)) if ms < 30 * DAY_MS => {
+                (Warning.once(ms < 14 * DAY_MS), format!("the certificate {path} expires in {}", span(ms)))
+            }
+            _ => continue,
+        };
+        exam.add(severity, "certificate-expiry", subject(broker, process), summary)
+            .advice("replace the certificate and its key; the broker reloads them within seconds.")
+            .on_host(
+                host(&process.address),
+                &format!("openssl x509 -noout -subject -enddate -in {}", crate::doctor::words::quoted(path)),
+            );
+    }
+}
+
+/// Compares each clock with the median of all, this machine's among them.
+fn clocks(exam: &mut Exam<'_>) {
+    let clocks = exam
+        .snapshot
+        .diagnosed()
+        .filter_map(|(broker, process, _)| Some((broker, process, process.clock_ahead_ms?)));
+    let clocks: Vec<_> = clocks.collect();
+    let mut ranges: Vec<(i64, i64)> = clocks.iter().map(|(.., range)| *range).chain([(0, 0)]).collect();
+    ranges.sort_by_key(|(least, most)| least + most);
+    // Of two medians the one nearer to this machine's clock counts.
+    let medians = [ranges[(ranges.len() - 1) / 2], ranges[ranges.len() / 2]];
+    let usual = medians.into_iter().min_by_key(|(least, most)| (least + most).abs()).unwrap_or_default();
+    let subjects = clocks
+        .iter()
+        .map(|(broker, process, range)| (subject(broker, process), host(&process.address), *range));
+    for (subject, host, (least, most)) in
+        subjects.chain([(Subject::server("this machine".to_owned()), "this machine", (0, 0))])
+    {
+        let summary = match (least - usual.1, usual.0 - most) {
+            (ahead_ms, _) if ahead_ms > SKEW_MS => {
+                format!("its clock is {} ahead of the others", span(ahead_ms + 500))
+            }
+            (_, behind_ms) if behind_ms > SKEW_MS => {
+                format!("its clock is {} behind the others", span(behind_ms + 500))
+            }
+            _ => continue,
+        };
+        exam.add(Warning, "clock-skew", subject, summary)
+            .advice("delivery times, invisible times and retention depend on the clock. Synchronize it:")
+            .on_host(host, "timedatectl set-ntp true");
+    }
+}
+
+fn refusals(exam: &mut Exam<'_>) {
+    let mut by_user = BTreeMap::<&str, Vec<(&Broker, &Refusal)>>::new();
+    for (broker, _, diagnostics) in exam.snapshot.diagnosed() {
+        diagnostics
+            .refusals
+            .iter()
+            .for_each(|refusal| by_user.entry(&refusal.user).or_default().push((broker, refusal)));
+    }
+    for (user, refusals) in by_user {
+        let Some((broker, last)) = refusals.iter().min_by_key(|(_, refusal)| refusal.ago_ms) else {
+            continue;
+        };
+        let count: u64 = refusals.iter().map(|(_, refusal)| refusal.count).sum();
+        let hosts: std::collections::BTreeSet<&String> =
+            refusals.iter().map(|(_, refusal)| &refusal.host).collect();
+        let subject = Subject::server(if user.is_empty() {
+            "clients without a user".to_owned()
+        } else {
+            format!("user {user}")
+        });
+        let summary = format!(
+            "{} refused, from {}, the last {} ago",
+            several(count, "request"),
+            list(hosts),
+            span(last.ago_ms)
+        );
+        let severity = Warning.once(last.ago_ms < exam.patience_ms * 6);
+        let finding = exam.add(severity, "refused-logins", subject, summary).evidence(&last.reason);
+        if user.is_empty() {
+            finding.advice("give these clients credentials.");
+        } else {
+            finding
+                .advice("correct the clients' credentials or the user's permissions. Block hosts that you do not know.")
+                .mqadmin("getUser", &[("-b", &broker.address()), ("-u", &user)])
+                .mqadmin("getAcl", &[("-b", &broker.address()), ("-s", &format!("User:{user}"))]);
+        }
+    }
+}
+
+/// Settings that stop a whole broker from taking or delivering messages.
+fn services(exam: &mut Exam<'_>, broker: &Broker, leader: &Process) {
+    let permission = leader.setting("brokerPermission").unwrap_or(perm::READ | perm::WRITE);
+    if !perm::is_readable(permission) || !perm::is_writable(permission) {
+        let is_last = exam
+            .snapshot
+            .brokers
+            .iter()
+            .all(|other| other.setting("brokerPermission").is_none_or(|bits| !perm::is_writable(bits)));
+        let severity = if is_last || !perm::is_readable(permission) { Error } else { Warning };
+        let effect = if perm::is_readable(permission) { "rejects sends" } else { "delivers no messages" };
+        exam.add(
+            severity,
+            "broker-permission",
+            Subject::broker(&broker.name),
+            format!("{effect}: brokerPermission is {permission}"),
+        )
+        .advice("unless the broker is being drained, restore the permission:")
+        .put_setting(&leader.address, "brokerPermission", perm::READ | perm::WRITE);
+    }
+    let late_ms = leader.statistic::<i64>("timerReadBehind").unwrap_or(0).saturating_mul(1_000);
+    if leader.setting("timerStopDequeue") == Some(true) {
+        exam.add(
+            Warning,
+            "delayed-messages-late",
+            Subject::broker(&broker.name),
+            "delivers no scheduled messages: timerStopDequeue is true",
+        )
+        .advice("resume the delivery:")
+        .put_setting(&leader.address, "timerStopDequeue", false);
+    } else if late_ms >= exam.patience_ms * 3 && !exam.is_settling(broker) {
+        exam.add(
+            Warning,
+            "delayed-messages-late",
+            Subject::broker(&broker.name),
+            format!("delivers scheduled messages {} late", span(late_ms)),
+        )
+        .advice("more messages are due than it can store; its log says if storing them fails.")
+        .mqadmin("brokerStatus", &[("-b", &leader.address)]);
+    }
+}

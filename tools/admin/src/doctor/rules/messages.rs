@@ -1,0 +1,143 @@
+//! Rules about single messages: those that keep failing, dead letters, and transactions that stay open.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use diagnostics::{OpenTransactions, Parked, Retry};
+use protocol::body::SubscriptionGroupConfig;
+use protocol::topic;
+
+use super::Exam;
+use crate::doctor::finding::Severity::Warning;
+use crate::doctor::finding::Subject;
+use crate::doctor::snapshot::{Broker, Tables};
+use crate::doctor::words::{several, span};
+
+/// A message that has failed so often does not fail by chance.
+const POISON_FAILURES: u32 = 3;
+/// The most poison messages of one group that are reported.
+const POISON_MAX: usize = 3;
+/// Dead letters and expired transactions are news for so long.
+const NEWS_MS: i64 = 3_600_000;
+
+pub(super) fn check(exam: &mut Exam<'_>) {
+    let mut retries = BTreeMap::<&str, Vec<(&Broker, &Tables, &Retry)>>::new();
+    let mut letters = BTreeMap::<&str, Vec<&Parked>>::new();
+    for (broker, tables) in exam.snapshot.served() {
+        let messages = &tables.messages;
+        messages
+            .retries
+            .iter()
+            .for_each(|retry| retries.entry(&retry.group).or_default().push((broker, tables, retry)));
+        messages
+            .dead_letters
+            .iter()
+            .for_each(|(group, parked)| letters.entry(group).or_default().push(parked));
+        messages.transactions.iter().for_each(|open| transactions(exam, broker, open));
+        messages.expired_transactions.iter().for_each(|parked| expired_transactions(exam, broker, parked));
+    }
+    for mut of_group in retries.into_values() {
+        of_group.sort_by_key(|(.., retry)| Reverse(retry.failures));
+        // A message that was delivered twice has two series of retries.
+        let mut seen = BTreeSet::new();
+        of_group.retain(|(.., retry)| seen.insert(retry.message.id.as_str()));
+        of_group
+            .into_iter()
+            .take(POISON_MAX)
+            .for_each(|(broker, tables, retry)| poison(exam, broker, tables, retry));
+    }
+    letters.into_iter().for_each(|(group, parked)| dead_letters(exam, group, &parked));
+}
+
+fn poison(exam: &mut Exam<'_>, broker: &Broker, tables: &Tables, retry: &Retry) {
+    let (message, group) = (&retry.message, retry.group.as_str());
+    let Some(config) = tables.groups.subscription_group_table.get(group) else { return };
+    let subject = Subject {
+        queue: message.position.map(|(queue, _)| queue),
+        ..Subject::group(group).in_topic(&message.topic).at(&broker.name)
+    };
+    let offset = message.position.map(|(_, offset)| format!("offset {offset}, ")).unwrap_or_default();
+    let client = retry.holder.as_ref().map(|client| format!(", client {client}")).unwrap_or_default();
+    let summary =
+        format!("poison message {} keeps failing ({offset}attempt {}{client})", message.id, retry.failures);
+    let pops = exam.groups.get(group).is_some_and(super::Group::pops);
+    let finding =
+        exam.add(Warning.once(retry.failures >= POISON_FAILURES), "poison-message", subject, summary);
+    finding.evidence(format!(
+        "it is dead-lettered after {} retries, unless the consumer sets another limit",
+        config.retry_max_times
+    ));
+    match message.position {
+        Some(position) => finding.show_message(broker, &message.topic, position),
+        None => finding.mqadmin("queryMsgByUniqueKey", &[("-t", &message.topic), ("-i", &message.id)]),
+    };
+    finding.advice("look at the message, and fix the consumer.");
+    if pops && let Ok(retry_max_times) = i32::try_from(retry.failures.saturating_sub(1)) {
+        finding
+            .advice("look at the message, and fix the consumer. The last command dead-letters this and all other messages of the group after as many attempts.")
+            .put_group(broker, &SubscriptionGroupConfig { retry_max_times, ..config.clone() });
+    }
+}
+
+fn dead_letters(exam: &mut Exam<'_>, group: &str, all: &[&Parked]) {
+    let Some(parked) = all.iter().min_by_key(|parked| parked.latest_ago_ms) else { return };
+    let count: i64 = all.iter().map(|parked| parked.count).sum();
+    let name = topic::dlq_topic(group);
+    let is_consumed = exam.groups.values().any(|other| other.subscribed().contains(name.as_str()));
+    let summary = format!(
+        "{}, the latest {} ago: message {}",
+        several(count, "dead letter"),
+        span(parked.latest_ago_ms),
+        parked.latest.id
+    );
+    let subject = Subject::group(group).in_topic(&parked.latest.topic);
+    exam.add(Warning.once(parked.latest_ago_ms < NEWS_MS && !is_consumed), "dead-letters", subject, summary)
+        .evidence(format!("they failed every attempt, and are kept in {name}"))
+        .advice("read them, fix the consumer, and redeliver them from the console's page Dead letters.")
+        .mqadmin("printMsg", &[("-t", &name)]);
+}
+
+fn transactions(exam: &mut Exam<'_>, broker: &Broker, open: &OpenTransactions) {
+    if open.age_ms < exam.patience_ms / 2 {
+        return;
+    }
+    let (group, oldest) = (&open.producer_group, &open.oldest);
+    let mut diagnostics = broker.processes.iter().filter_map(|process| process.diagnostics.as_ref());
+    let has_producer = diagnostics.clone().any(|known| known.producer_groups.contains(group));
+    let has_failed_over =
+        diagnostics.any(|known| known.replication.failover_ago_ms.is_some_and(|ms| ms < exam.patience_ms));
+    let facts = format!(
+        "{}, the oldest for {}: message {}",
+        several(open.count, "open transaction"),
+        span(open.age_ms),
+        oldest.id
+    );
+    let subject = Subject::topic(&oldest.topic).at(&broker.name);
+    if !has_producer {
+        // A new producer registers with its first heartbeat after its first send.
+        let is_certain =
+            open.age_ms >= exam.patience_ms * 7 / 4 && !has_failed_over && !exam.is_settling(broker);
+        exam.add(Warning.once(is_certain), "open-transactions", subject, format!("{facts}; no producer of group {group} is connected"))
+            .advice(format!("consumers get these messages only after a commit. Start a producer of group {group} with a transaction checker: the broker then asks it."));
+    } else if open.age_ms >= exam.patience_ms * 6 {
+        exam.add(Warning, "open-transactions", subject, format!("{facts}; the producers of group {group} neither commit nor roll back"))
+            .advice("their transaction checker fails or returns UNKNOWN. After transactionCheckMax checks the broker stops asking.")
+            .mqadmin("producerConnection", &[("-g", group), ("-t", &oldest.topic)]);
+    }
+}
+
+fn expired_transactions(exam: &mut Exam<'_>, broker: &Broker, parked: &Parked) {
+    let summary = format!(
+        "{} still open after the last check, the latest {} ago: message {}",
+        several(parked.count, "transaction"),
+        span(parked.latest_ago_ms),
+        parked.latest.id
+    );
+    let subject = Subject::topic(&parked.latest.topic).at(&broker.name);
+    exam.add(Warning.once(parked.latest_ago_ms < NEWS_MS), "expired-transactions", subject, summary)
+        .advice(format!(
+            "fix the producers' transaction checker, and resume the checks of each message in {}:",
+            topic::TRANSACTION_CHECK_MAX_TIME
+        ))
+        .mqadmin("resumeCheckHalfMessage", &[("-i", &parked.latest_offset_id)]);
+}

@@ -1,0 +1,227 @@
+//! Rules about name servers, and about servers that could not be asked.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use protocol::perm;
+
+use super::Exam;
+use crate::doctor::finding::Severity::{Error, Note, Warning};
+use crate::doctor::finding::{Finding, Subject};
+use crate::doctor::snapshot::{Broker, Failure, FailureKind, Process, Routes};
+use crate::doctor::words::{host, list, several, span};
+use crate::session::MASTER_ID;
+
+pub(super) fn check(exam: &mut Exam<'_>) {
+    let snapshot = exam.snapshot;
+    if snapshot.name_servers.is_empty() {
+        exam.add(Error, "name-server-down", Subject::default(), "no name server is given")
+            .advice("use -n, or set NAMESRV_ADDR.");
+    }
+    let responding = snapshot
+        .name_servers
+        .iter()
+        .filter_map(|one| Some((one.address.as_str(), one.routes.as_ref().ok()?)));
+    let responding: Vec<(&str, &Routes)> = responding.collect();
+    for server in &snapshot.name_servers {
+        match &server.routes {
+            Err(failure) => down(exam, &server.address, failure, responding.is_empty()),
+            Ok(routes) => disagreement(exam, &server.address, routes, &responding),
+        }
+    }
+    if let Some((address, _)) =
+        responding.first().filter(|_| snapshot.brokers.is_empty() && snapshot.lost.is_empty())
+    {
+        exam.add(Error, "no-brokers", Subject::default(), "no broker has registered with the name servers")
+            .advice(format!("start the brokers, and check that their namesrvAddr includes {address}."));
+    }
+    for (name, lost) in snapshot.lost.iter().filter(|_| !responding.is_empty()) {
+        let summary = format!("down for {}: its messages are unavailable", span(lost.ago_ms));
+        exam.add(Error.once(lost.ago_ms >= exam.patience_ms || snapshot.brokers.is_empty()), "broker-down", Subject::broker(name), summary)
+            .evidence(format!("no name server lists it any more; its last address was {}", lost.address))
+            .advice("start it. If it was removed on purpose, restart the name servers, which otherwise remember it for a day.")
+            .on_host(host(&lost.address), "systemctl start mqbroker");
+    }
+    for broker in &snapshot.brokers {
+        unreachable(exam, broker);
+        loopback(exam, broker);
+        wiped(exam, broker, &responding);
+    }
+}
+
+fn subject(address: &str) -> Subject<'static> {
+    Subject::server(format!("name server {address}"))
+}
+
+/// Brokers know since when a name server is down, because their connections to it end.
+fn down(exam: &mut Exam<'_>, address: &str, failure: &Failure, is_last: bool) {
+    let failing = exam.snapshot.diagnosed().flat_map(|(.., known)| &known.failing_name_servers);
+    // Brokers may know it by another name.
+    let is_meant =
+        |name: &str| name == address || exam.snapshot.name_servers.iter().all(|one| one.address != name);
+    let down_ms = failing.filter(|(name, _)| is_meant(name)).map(|(_, failing)| failing.for_ms).max();
+    let is_restart = failure.kind == FailureKind::Down && down_ms.is_some_and(|ms| ms < exam.patience_ms);
+    let severity = if is_last { Error } else { Warning.once(!is_restart) };
+    let summary = down_ms.map_or_else(|| "cannot be asked".to_owned(), |ms| format!("down for {}", span(ms)));
+    let finding = exam.add(severity, "name-server-down", subject(address), summary).evidence(&failure.text);
+    advise(finding, failure, address, "mqnamesrv");
+}
+
+fn advise(finding: &mut Finding, failure: &Failure, address: &str, service: &str) {
+    if failure.kind == FailureKind::Denied {
+        finding.advice("give the credentials of an administrator: accessKey and secretKey, in conf/tools.yml under ROCKETMQ_HOME for mqadmin.");
+    } else {
+        finding
+            .advice("check the address, the network and the TLS settings. If the process is down or hangs, restart it:")
+            .on_host(host(address), &format!("systemctl restart {service}"));
+    }
+}
+
+fn disagreement(exam: &mut Exam<'_>, address: &str, routes: &Routes, all: &[(&str, &Routes)]) {
+    let mut has_all_brokers = true;
+    for broker in &exam.snapshot.brokers {
+        let listed = routes.brokers.get(&broker.name).map(|data| &data.broker_addrs);
+        let is_listed = |process: &&Process| {
+            listed.is_some_and(|listed| listed.values().any(|one| *one == process.address))
+        };
+        has_all_brokers &= listed.is_some_and(|listed| listed.contains_key(&MASTER_ID));
+        for process in broker.processes.iter().filter(|process| !is_listed(process)) {
+            unlisted(exam, address, broker, process);
+        }
+        let master = listed.and_then(|listed| listed.get(&MASTER_ID));
+        if let (Some(master), Some(leader)) = (master, broker.leader())
+            && *master != leader.address
+        {
+            let failover_ms = leader
+                .diagnostics
+                .as_ref()
+                .map(|known| known.replication.failover_ago_ms.unwrap_or(i64::MAX));
+            let is_old = failover_ms.is_some_and(|ms| ms >= exam.patience_ms);
+            let summary =
+                format!("sends clients of {} to {master}, but its leader is {}", broker.name, leader.address);
+            exam.add(Warning.once(is_old), "name-servers-disagree", subject(address), summary)
+                .advice("check that the leader can reach this name server, and that no other broker has the same name.");
+        }
+    }
+    let Some(own) = routes.topics.as_ref().filter(|_| has_all_brokers) else { return };
+    let elsewhere = all.iter().filter_map(|(_, other)| other.topics.as_ref()).flatten();
+    let missing: BTreeSet<&String> = elsewhere.filter(|topic| !own.contains(*topic)).collect();
+    if !missing.is_empty() {
+        let summary = format!(
+            "lacks {} that other name servers have: {}",
+            several(missing.len(), "topic"),
+            list(&missing)
+        );
+        exam.add(Warning, "name-servers-disagree", subject(address), summary)
+            .advice("if the topics exist, restart this name server, so that all brokers register again. Delete stale topics with deleteTopic.")
+            .on_host(host(address), "systemctl restart mqnamesrv");
+    }
+}
+
+/// A process that another name server lists.
+fn unlisted(exam: &mut Exam<'_>, address: &str, broker: &Broker, process: &Process) {
+    let configured = process.settings.get("namesrvAddr").map_or("", String::as_str);
+    let all: Vec<&str> = exam.snapshot.name_servers.iter().map(|server| server.address.as_str()).collect();
+    let failing = process.diagnostics.iter().flat_map(|known| &known.failing_name_servers);
+    let failing = failing.max_by_key(|(_, failing)| failing.for_ms);
+    let own: Vec<&str> = configured.split(';').map(str::trim).filter(|one| !one.is_empty()).collect();
+    let is_unconfigured = !own.is_empty()
+        && !own.contains(&address)
+        && (own.len() < all.len() || own.iter().all(|one| all.contains(one)));
+    let is_lasting =
+        is_unconfigured || failing.is_some_and(|(_, failing)| failing.for_ms >= exam.patience_ms);
+    let summary =
+        format!("does not list {} of {}, which other name servers do", process.title(), broker.name);
+    let finding = exam.add(Warning.once(is_lasting), "name-servers-disagree", subject(address), summary);
+    finding.evidence(format!("that broker has namesrvAddr={configured}"));
+    if let Some((name, failing)) = failing {
+        finding.evidence(format!(
+            "its registration at {name} has failed for {}: {}",
+            span(failing.for_ms),
+            failing.error
+        ));
+    }
+    if is_unconfigured {
+        finding
+            .advice("give the broker all name servers, and restart it:")
+            .put_setting(&process.address, "namesrvAddr", all.join(";"))
+            .on_host(host(&process.address), "systemctl restart mqbroker");
+    } else {
+        finding.advice("after a restart this ends within 30 s. Otherwise check the network and the credentials between the two.");
+    }
+}
+
+fn unreachable(exam: &mut Exam<'_>, broker: &Broker) {
+    for (address, failure) in &broker.unreachable {
+        let severity = if broker.leader().is_some() { Warning } else { Error };
+        let subject = Subject { server: Some(address.clone()), ..Subject::broker(&broker.name) };
+        let summary = match failure.kind {
+            FailureKind::Denied => "refuses to be checked: credentials are missing or insufficient",
+            _ => "is registered, but cannot be asked",
+        };
+        let finding = exam.add(severity, "broker-unreachable", subject, summary).evidence(&failure.text);
+        advise(finding, failure, address, "mqbroker");
+    }
+    if !broker.gaps.is_empty() {
+        let severity = Warning.once(!exam.is_settling(broker));
+        let finding = exam.add(
+            severity,
+            "incomplete",
+            Subject::broker(&broker.name),
+            "could not be checked completely",
+        );
+        broker.gaps.iter().for_each(|gap| _ = finding.evidence(gap));
+        finding.advice("run the check again; if this persists, see the broker's log.");
+    }
+    if broker.tables.as_ref().is_some_and(|tables| tables.messages.is_truncated) {
+        let summary = "has so many queues with lag that only some were checked";
+        exam.add(Warning, "incomplete", Subject::broker(&broker.name), summary)
+            .advice("delete consumer groups that are no longer used. This lists all lag:")
+            .mqadmin("consumerProgress", &[]);
+    }
+    if let Some(tables) = broker.tables.as_ref().filter(|tables| !tables.silent_consumers.is_empty()) {
+        let summary =
+            format!("these consumers did not report their subscriptions: {}", list(&tables.silent_consumers));
+        exam.add(Note, "incomplete", Subject::broker(&broker.name), summary);
+    }
+    if broker.leader().is_some_and(|leader| leader.is_without_diagnostics) {
+        let summary = "is RocketMQ or an earlier release: filters, hot queues, transactions, clocks, certificates and logins are not checked";
+        exam.add(Note, "incomplete", Subject::broker(&broker.name), summary);
+    }
+}
+
+/// The most common mistake of a first installation.
+fn loopback(exam: &mut Exam<'_>, broker: &Broker) {
+    let is_local = |address: &str| {
+        let host = host(address).trim_matches(['[', ']']);
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    };
+    let is_remote = |address: &str| host(address).parse::<IpAddr>().is_ok_and(|ip| !ip.is_loopback());
+    let name_servers = || exam.snapshot.name_servers.iter().map(|server| server.address.as_str());
+    let is_unreachable_afar = |address: &&String| is_local(address) && !name_servers().all(is_local);
+    let reached = broker.processes.iter().map(|process| &process.address);
+    let reached = reached.filter(|address| is_local(address) && name_servers().any(is_remote));
+    let addresses: Vec<&String> =
+        broker.unreachable.keys().filter(is_unreachable_afar).chain(reached).collect();
+    if !addresses.is_empty() {
+        let summary = format!("sends clients to {}, which only its own host can reach", list(addresses));
+        exam.add(Error, "loopback-address", Subject::broker(&broker.name), summary)
+            .advice("set brokerIP1 to an address that clients can reach, and restart the broker.");
+    }
+}
+
+fn wiped(exam: &mut Exam<'_>, broker: &Broker, all: &[(&str, &Routes)]) {
+    let wiped_at =
+        all.iter().filter(|(_, routes)| routes.read_only.contains(&broker.name)).map(|(address, _)| address);
+    let wiped_at: Vec<_> = wiped_at.collect();
+    if !wiped_at.is_empty() && broker.setting("brokerPermission").is_some_and(perm::is_writable) {
+        let rule = if wiped_at.len() == all.len() { "broker-permission" } else { "name-servers-disagree" };
+        let summary = format!(
+            "gets no messages from producers that ask {}: its write permission was wiped there",
+            list(wiped_at)
+        );
+        exam.add(Warning, rule, Subject::broker(&broker.name), summary)
+            .advice("unless the broker is being drained, restore the permission:")
+            .mqadmin("addWritePerm", &[("-b", &broker.name)]);
+    }
+}

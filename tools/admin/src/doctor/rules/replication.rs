@@ -1,0 +1,378 @@
+//! Rules about the processes of one broker name: the quorum, each replica, and what should be equal on all.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::Config;
+use diagnostics::Replication;
+use protocol::body::{RaftPeerStatus, RaftStatusBody};
+
+use super::Exam;
+use crate::doctor::finding::Severity::{Error, Note, Warning};
+use crate::doctor::finding::Subject;
+use crate::doctor::snapshot::{Broker, Process};
+use crate::doctor::words::{host, list, span};
+
+/// A replica that lacks so much is behind, if its leader does not say for how long it has been.
+const BEHIND_BYTES: i64 = 16 << 20;
+/// A group without a leader for so long is not in an ordinary election.
+const ELECTION_MS: i64 = 3_000;
+/// Settings that each replica has in its own file, and that should be the same nevertheless.
+const EQUAL_IN_FILES: [&str; 13] = [
+    "aclEnable",
+    "authenticationEnabled",
+    "authorizationEnabled",
+    "brokerClusterName",
+    "dLegerGroup",
+    "localAdminOnly",
+    "mappedFileSizeCommitLog",
+    "preferredLeaderId",
+    "preferredLeaderIds",
+    "raftElectionTimeoutMax",
+    "raftElectionTimeoutMin",
+    "raftHeartbeatInterval",
+    "tls.server.mode",
+];
+/// Settings in which a slave often differs from its master on purpose.
+const OWN_OF_SLAVES: [&str; 2] = ["brokerPermission", "flushDiskType"];
+
+pub(super) fn check(exam: &mut Exam<'_>) {
+    let config = Config::default();
+    for broker in &exam.snapshot.brokers {
+        if broker.processes.iter().any(|process| process.raft.is_some()) {
+            raft_group(exam, broker);
+        } else {
+            master_and_slaves(exam, broker);
+        }
+        versions(exam, broker);
+        settings(exam, broker, &config);
+    }
+}
+
+fn subject(broker: &Broker, title: String) -> Subject<'_> {
+    Subject { server: Some(title), ..Subject::broker(&broker.name) }
+}
+
+fn lasted(process: &Process) -> Option<&Replication> {
+    process.diagnostics.as_ref().map(|diagnostics| &diagnostics.replication)
+}
+
+fn raft_group(exam: &mut Exam<'_>, broker: &Broker) {
+    match broker.leader().and_then(|leader| Some((leader, leader.raft.as_ref()?))) {
+        Some((leader, status)) => {
+            for peer in status.peers.iter().filter(|peer| peer.node != status.node) {
+                follower(exam, broker, (leader, status), peer);
+            }
+        }
+        None => no_quorum(exam, broker),
+    }
+    for process in &broker.processes {
+        process.raft.iter().for_each(|status| own_state(exam, broker, process, status));
+    }
+}
+
+fn no_quorum(exam: &mut Exam<'_>, broker: &Broker) {
+    let replicas = broker.processes.iter().filter_map(|process| Some((process, process.raft.as_ref()?)));
+    let Some((best, status)) = replicas.clone().max_by_key(|(_, status)| status.last) else { return };
+    let voters: Vec<&RaftPeerStatus> = status.peers.iter().filter(|peer| peer.is_voter).collect();
+    let is_missing = |peer: &&&RaftPeerStatus| replicas.clone().all(|(_, other)| other.node != peer.node);
+    let missing: Vec<&&RaftPeerStatus> = voters.iter().filter(is_missing).collect();
+    let present = voters.len() - missing.len();
+    let leaderless_ms = broker.processes.iter().filter_map(|process| lasted(process)?.leaderless_ms).min();
+    let has_majority = present * 2 > voters.len();
+    let is_electing =
+        has_majority && leaderless_ms.is_none_or(|ms| ms < ELECTION_MS) && lasted(best).is_some();
+    let since = leaderless_ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
+    let summary = format!(
+        "no leader{since}, so it accepts no messages: {present} of {} replicas respond",
+        voters.len()
+    );
+    let finding = exam.add(Error.once(!is_electing), "no-quorum", Subject::broker(&broker.name), summary);
+    if has_majority {
+        let ports = list(voters.iter().map(|peer| &peer.address));
+        finding
+            .advice(format!("check that the replicas reach each other on their Raft ports ({ports}), with the same TLS settings."))
+            .mqadmin("raftStatus", &[("-b", &best.address)]);
+        return;
+    }
+    finding.evidence(format!(
+        "missing: {}",
+        list(missing.iter().map(|peer| format!("{} ({})", peer.node, peer.address)))
+    ));
+    finding.advice(format!(
+        "start the missing replicas. Only if their machines are gone for good, begin a new group from {} with the last command; \
+         the latest acknowledged messages may be lost. Then add empty replicas with addReplica (docs/operations.md, \"Back up and restore\").",
+        status.node
+    ));
+    missing.iter().for_each(|peer| _ = finding.on_host(host(&peer.address), "systemctl start mqbroker"));
+    finding.last_resort(&format!(
+        "on {}: systemctl stop mqbroker && . /etc/default/mqbroker && runuser -u trireme -- mqbroker $MQBROKER_OPTIONS \
+         --beginNewGroup && systemctl start mqbroker",
+        host(&best.address)
+    ));
+}
+
+/// A member as its leader sees it.
+fn follower(
+    exam: &mut Exam<'_>,
+    broker: &Broker,
+    (leader, status): (&Process, &RaftStatusBody),
+    peer: &RaftPeerStatus,
+) {
+    let address = if peer.broker_address.is_empty() { &peer.address } else { &peer.broker_address };
+    let subject = subject(broker, format!("replica {} ({address})", peer.node));
+    let since = |of: fn(&Replication) -> &BTreeMap<String, i64>| {
+        lasted(leader).map(|known| of(known).get(&peer.node).copied().unwrap_or(0))
+    };
+    let for_ms = |ms: Option<i64>| ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
+    let runs = broker.processes.iter().any(|process| process.address == peer.broker_address);
+    if peer.alive == "no" {
+        let down_ms = since(|known| &known.down_ms);
+        let alive = status.peers.iter().filter(|peer| peer.is_voter && peer.alive == "yes").count();
+        let voters = status.peers.iter().filter(|peer| peer.is_voter).count();
+        let severity = Warning.once(down_ms.is_none_or(|ms| ms >= exam.patience_ms));
+        let summary = format!("down{}; {alive} of {voters} replicas are left", for_ms(down_ms));
+        let finding = exam.add(severity, "replica-down", subject, summary);
+        if runs {
+            finding.advice(format!(
+                "it runs, but does not respond to its leader on {}: check that port, its disk and its log.",
+                peer.address
+            ));
+        } else {
+            finding
+                .advice("start it. If its machine is gone for good, replace it (docs/operations.md, \"Replace a machine\").")
+                .on_host(host(address), "systemctl start mqbroker");
+        }
+        return;
+    }
+    let behind_ms = since(|known| &known.behind_ms);
+    if behind_ms.map_or(peer.behind_bytes > BEHIND_BYTES, |ms| ms >= exam.patience_ms / 4)
+        && peer.matched < status.last
+    {
+        let is_lasting = behind_ms.is_none_or(|ms| ms >= exam.patience_ms) && !exam.is_settling(broker);
+        let entries = status.last - peer.matched.max(0);
+        let summary = format!(
+            "behind its leader{}, by {entries} entries ({} KiB)",
+            for_ms(behind_ms),
+            peer.behind_bytes.max(0) >> 10
+        );
+        exam.add(Warning.once(is_lasting), "replica-behind", subject, summary)
+            .advice("check its disk and its network. Restart no other replica until this returns:")
+            .mqadmin("waitForReplica", &[("-b", address)]);
+    } else if !peer.is_voter {
+        exam.add(Note, "replica-not-voting", subject, "is copying the log, and votes when it has caught up");
+    }
+}
+
+/// A replica as it sees itself.
+fn own_state(exam: &mut Exam<'_>, broker: &Broker, process: &Process, status: &RaftStatusBody) {
+    let subject = || subject(broker, process.title());
+    match status.state.as_str() {
+        "diverged" => {
+            _ = exam
+                .add(
+                    Error,
+                    "replica-diverged",
+                    subject(),
+                    "its queues or tables have diverged from its group, and are being rebuilt",
+                )
+                .advice(
+                    "wait for it, and check its disk. If it stays diverged, replace it with an empty disk.",
+                )
+                .mqadmin("waitForReplica", &[("-b", &process.address)])
+        }
+        "disputed" => {
+            _ = exam
+                .add(
+                    Error,
+                    "replica-diverged",
+                    subject(),
+                    "has diverged from another replica, and no third one decides which is right",
+                )
+                .advice("start, upgrade or remove the third replica.")
+                .mqadmin("raftStatus", &[("-b", &process.address)])
+        }
+        _ if status.rebuilds > 0 => {
+            let summary = format!(
+                "diverged from its group and rebuilt itself; rebuilds since its startup: {}",
+                status.rebuilds
+            );
+            exam.add(Warning, "replica-diverged", subject(), summary)
+                .advice("its log says what differed. Check its disk; a restart clears this finding.")
+                .on_host(host(&process.address), "journalctl -u mqbroker --grep diverged");
+        }
+        _ => {}
+    }
+    if !status.needs.is_empty() {
+        let finding = exam
+            .add(Warning, "replica-needs-operator", subject(), "takes no part in its group")
+            .advice(&status.needs);
+        let configured = process.settings.get("dLegerPeers").map_or("", String::as_str);
+        let own =
+            configured.split(';').find_map(|peer| peer.trim().strip_prefix(&format!("{}-", status.node)));
+        if let Some(own) = own.filter(|_| status.needs.contains("addReplica")) {
+            if status.needs.contains("removeReplica") {
+                finding.mqadmin("removeReplica", &[("-b", &broker.address()), ("-i", &status.node)]);
+            }
+            finding.mqadmin("addReplica", &[("-b", &broker.address()), ("-i", &status.node), ("-a", &own)]);
+        }
+    } else if status.on_probation {
+        exam.add(
+            Note,
+            "replica-not-voting",
+            subject(),
+            "lost its latest writes, and votes again when it has caught up",
+        );
+    }
+}
+
+fn master_and_slaves(exam: &mut Exam<'_>, broker: &Broker) {
+    let Some(master) = broker.leader() else {
+        if broker.unreachable.is_empty() {
+            let slaves = list(broker.processes.iter().map(|process| &process.address));
+            let alone_ms =
+                |slave| lasted(slave).map_or(i64::MAX, |known| known.without_master_ms.unwrap_or(0));
+            let is_lasting = broker.processes.iter().any(|slave| alone_ms(slave) >= exam.patience_ms);
+            exam.add(
+                Error.once(is_lasting),
+                "no-master",
+                Subject::broker(&broker.name),
+                "has no master, so it accepts no messages",
+            )
+            .evidence(format!("its slaves still serve consumers: {slaves}"))
+            .advice("start the master, on its machine: systemctl start mqbroker");
+        }
+        return;
+    };
+    let is_sync = master.setting::<String>("brokerRole").is_some_and(|role| role == "SYNC_MASTER");
+    let slaves = master.ha.as_ref().map(|ha| &ha.ha_connection_info[..]);
+    let alone_ms = lasted(master).and_then(|known| known.without_slave_ms);
+    if slaves.is_some_and(<[_]>::is_empty) && (is_sync || alone_ms.is_some()) {
+        let is_lasting = lasted(master).is_none() || alone_ms.is_some_and(|ms| ms >= exam.patience_ms);
+        let (severity, effect) = if is_sync {
+            (Error, "sends get SLAVE_NOT_AVAILABLE")
+        } else {
+            (Warning, "new messages have no copy")
+        };
+        let since = alone_ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
+        exam.add(severity.once(is_lasting), "replica-down", subject(broker, master.title()), format!("no slave{since}: {effect}"))
+            .advice("start the slave (systemctl start mqbroker), and check that it reaches the master's haListenPort.")
+            .mqadmin("haStatus", &[("-b", &master.address)]);
+    }
+    for slave in slaves.unwrap_or_default() {
+        let behind_ms = lasted(master).map(|known| known.behind_ms.get(&slave.addr).copied().unwrap_or(0));
+        if behind_ms.map_or(slave.diff > BEHIND_BYTES, |ms| ms >= exam.patience_ms) {
+            let summary = format!("behind its master by {} KiB", slave.diff >> 10);
+            exam.add(
+                Warning.once(!exam.is_settling(broker)),
+                "replica-behind",
+                subject(broker, format!("slave {}", slave.addr)),
+                summary,
+            )
+            .advice("check its disk and its network.")
+            .mqadmin("haStatus", &[("-b", &master.address)]);
+        }
+    }
+    for slave in &broker.processes {
+        if let Some(ms) =
+            lasted(slave).and_then(|known| known.without_master_ms).filter(|ms| *ms >= exam.patience_ms)
+        {
+            let summary = format!("has not replicated for {}: it is not connected to its master", span(ms));
+            exam.add(Warning, "replica-behind", subject(broker, slave.title()), summary)
+                .advice("its log says why: the master's haListenPort is unreachable, or their logs have diverged.")
+                .mqadmin("haStatus", &[("-b", &slave.address)]);
+        }
+    }
+    for other in broker.processes.iter().filter(|one| one.is_listed_master && one.address != master.address) {
+        let summary = format!("has two masters: {} and {}", master.address, other.address);
+        exam.add(Error, "two-masters", Subject::broker(&broker.name), summary)
+            .advice("stop one of them, or give it another brokerName.");
+    }
+}
+
+/// Whether the broker may be in a rolling restart, in which its replicas differ for some minutes.
+fn is_rolling(exam: &Exam<'_>, broker: &Broker) -> bool {
+    broker.restarted_within(exam.patience_ms * 6)
+}
+
+/// What tells releases apart; a later one is greater.
+fn release(process: &Process) -> (bool, Vec<u64>, i64) {
+    let version = process.runtime.get("brokerVersionDesc").map_or("", String::as_str);
+    let numbers = version.split(|one: char| !one.is_ascii_digit()).filter_map(|number| number.parse().ok());
+    (!process.is_without_diagnostics, numbers.collect(), process.statistic("brokerVersion").unwrap_or(0))
+}
+
+fn versions(exam: &mut Exam<'_>, broker: &Broker) {
+    let Some(newest) = broker.processes.iter().max_by_key(|process| release(process)) else { return };
+    let name = |process: &Process| {
+        let version = process.runtime.get("brokerVersionDesc").map_or("", String::as_str).replace('_', " ");
+        if process.is_without_diagnostics { format!("{version} without diagnostics") } else { version }
+    };
+    for older in broker.processes.iter().filter(|process| release(process) < release(newest)) {
+        let summary = format!("runs an older version than {}", newest.title());
+        exam.add(
+            Warning.once(!is_rolling(exam, broker)),
+            "replica-version",
+            subject(broker, older.title()),
+            summary,
+        )
+        .evidence(format!("{}, and {}", name(older), name(newest)))
+        .advice("upgrade it:")
+        .on_host(host(&older.address), "dpkg -i trireme_*.deb && systemctl restart mqnamesrv mqbroker");
+    }
+    let statuses = || broker.processes.iter().filter_map(|process| process.raft.as_ref());
+    let supported = statuses().map(|status| status.group_version_max).min().unwrap_or(0);
+    if let Some(status) = broker.leader().and_then(|leader| leader.raft.as_ref())
+        && statuses().count() == status.peers.len()
+        && status.group_version < supported
+    {
+        let summary =
+            format!("is at group version {}, and all replicas support {supported}", status.group_version);
+        exam.add(Note, "upgrade-not-finalized", Subject::broker(&broker.name), summary)
+            .advice("when no rollback is needed any more:")
+            .mqadmin("finalizeUpgrade", &[("-b", &broker.address())]);
+    }
+}
+
+fn settings(exam: &mut Exam<'_>, broker: &Broker, config: &Config) {
+    let Some(first) = broker.leader().or_else(|| broker.processes.first()) else { return };
+    // Other releases have other defaults.
+    let alike = || broker.processes.iter().filter(|process| release(process) == release(first));
+    for key in first.settings.keys() {
+        let values: BTreeSet<&String> = alike().filter_map(|process| process.settings.get(key)).collect();
+        if values.len() < 2 || (first.raft.is_none() && OWN_OF_SLAVES.contains(&key.as_str())) {
+            continue;
+        }
+        let is_shared = config.is_shared(key);
+        if !is_shared && !EQUAL_IN_FILES.contains(&key.as_str()) {
+            continue;
+        }
+        let having = |value: &String| {
+            alike().filter(|process| process.settings.get(key) == Some(value)).collect::<Vec<_>>()
+        };
+        let usual =
+            values.iter().copied().max_by_key(|value| (having(value).len(), *value == &first.settings[key]));
+        let Some(usual) = usual else { continue };
+        let summary = format!("the setting {key} differs between its replicas");
+        let severity = Warning.once(!is_rolling(exam, broker));
+        let finding = exam.add(severity, "settings-differ", Subject::broker(&broker.name), summary);
+        for value in &values {
+            finding.evidence(format!(
+                "{key}={value} on {}",
+                list(having(value).into_iter().map(Process::title))
+            ));
+        }
+        finding.advice(if config.is_local(key) {
+            "make the configuration files equal, and restart the replicas that differ:"
+        } else {
+            "choose one value, such as that of most replicas:"
+        });
+        for odd in alike().filter(|process| process.settings.get(key).is_some_and(|value| value != usual)) {
+            if !config.is_local(key) {
+                finding.put_setting(&odd.address, key, usual);
+            }
+            if !config.is_live(key) {
+                finding.on_host(host(&odd.address), "systemctl restart mqbroker");
+            }
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The rules, over snapshots of troubles that are hard to plant.
+
+use diagnostics::{Diagnostics, Messages, QueueLag, Throughput};
+use protocol::body::{RaftPeerStatus, RaftStatusBody, SubscriptionGroupConfig, TopicConfig};
+
+use super::*;
+use crate::doctor::finding::Severity::{Error, Note, Warning};
+use crate::doctor::snapshot::{Failure, FailureKind, NameServer, Process, Routes};
+
+/// A healthy Raft group that n0 leads, with the topic `orders` and two consumers of the group `billing`.
+fn healthy() -> Snapshot {
+    let peer = |node: &str| RaftPeerStatus {
+        node: node.to_owned(),
+        broker_address: format!("{node}:1"),
+        alive: "yes".to_owned(),
+        is_voter: true,
+        matched: 100,
+        ..RaftPeerStatus::default()
+    };
+    let nodes = ["n0", "n1", "n2"];
+    let process = |node: &str| Process {
+        address: format!("{node}:1"),
+        settings: [("fileReservedTime".to_owned(), "72".to_owned())].into(),
+        raft: Some(RaftStatusBody {
+            node: node.to_owned(),
+            ready: node == "n0",
+            last: 100,
+            peers: nodes.map(peer).into(),
+            ..RaftStatusBody::default()
+        }),
+        diagnostics: Some(Diagnostics::default()),
+        ..Process::default()
+    };
+    let consumer = |id: &str| Consumer {
+        id: id.to_owned(),
+        joined_ms: Some(3_600_000),
+        subscriptions: [("orders".to_owned(), "*".to_owned())].into(),
+        ..Consumer::default()
+    };
+    let progress =
+        Progress { group: "billing".to_owned(), topic: "orders".to_owned(), ..Progress::default() };
+    let mut tables = Tables {
+        topics: [("orders".to_owned(), TopicConfig::new("orders", 4, 4, 6))].into(),
+        consumers: [("billing".to_owned(), vec![consumer("a"), consumer("b")])].into(),
+        messages: Messages { progress: vec![progress], ..Messages::default() },
+        ..Tables::default()
+    };
+    tables
+        .groups
+        .subscription_group_table
+        .insert("billing".to_owned(), SubscriptionGroupConfig::new("billing"));
+    let broker_addrs = (0..).zip(nodes.map(|node| format!("{node}:1"))).collect();
+    let listed = protocol::body::BrokerData { broker_addrs, ..Default::default() };
+    let routes = Routes { brokers: [("a".to_owned(), listed)].into(), ..Routes::default() };
+    Snapshot {
+        name_servers: vec![NameServer { address: "ns:1".to_owned(), routes: Ok(routes) }],
+        brokers: vec![Broker {
+            name: "a".to_owned(),
+            processes: nodes.map(process).into(),
+            tables: Some(tables),
+            ..Broker::default()
+        }],
+        ..Snapshot::default()
+    }
+}
+
+fn findings(change: impl FnOnce(&mut Broker)) -> Vec<Finding> {
+    let mut snapshot = healthy();
+    change(&mut snapshot.brokers[0]);
+    examine(&snapshot, &Options::default())
+}
+
+fn rules(change: impl FnOnce(&mut Broker)) -> Vec<(Severity, &'static str)> {
+    findings(change).iter().map(|finding| (finding.severity, finding.rule)).collect()
+}
+
+fn status(broker: &mut Broker, number: usize) -> &mut RaftStatusBody {
+    broker.processes[number].raft.as_mut().unwrap()
+}
+
+fn diagnostics(broker: &mut Broker) -> &mut Diagnostics {
+    broker.processes[0].diagnostics.as_mut().unwrap()
+}
+
+/// Gives the group one queue with lag, and the rates of a minute.
+fn lag(broker: &mut Broker, queue: QueueLag, (produced, consumed): (i64, i64)) {
+    let progress = &mut broker.tables.as_mut().unwrap().messages.progress[0];
+    progress.minute = Throughput { ms: 60_000, produced, consumed };
+    (progress.recent, progress.lag) = (progress.minute.clone(), queue.lag);
+    progress.queues = vec![queue];
+}
+
+fn waiting(age_ms: i64, stalled_ms: i64) -> QueueLag {
+    QueueLag {
+        max: 5_000,
+        lag: 5_000,
+        in_flight: 32,
+        age_ms: Some(age_ms),
+        stalled_ms,
+        ..QueueLag::default()
+    }
+}
+
+#[test]
+fn an_old_backlog_that_drains_is_a_note_and_one_that_grows_meets_retention() {
+    const HOUR_MS: i64 = 3_600_000;
+    assert_eq!(rules(|_| {}), []);
+    assert_eq!(rules(|broker| lag(broker, waiting(HOUR_MS, 0), (600, 6_000))), [(Note, "backlog")]);
+    assert_eq!(rules(|broker| lag(broker, waiting(HOUR_MS, 0), (600, 600))), [(Warning, "backlog")]);
+    let slow = findings(|broker| lag(broker, waiting(70 * HOUR_MS, 0), (1_200, 600)));
+    assert_eq!(
+        slow[0].summary,
+        "slower than its producers: it consumes 10/s of 20/s; lag 5000, the oldest message has waited 2 days"
+    );
+    assert!(slow[0].evidence[0].starts_with("retention overtakes it in 4 h"), "{slow:?}");
+    assert_eq!(
+        rules(|broker| lag(broker, waiting(72 * HOUR_MS, 0), (1_200, 600))),
+        [(Error, "slow-consumers")]
+    );
+}
+
+#[test]
+fn a_stall_counts_only_while_consumers_are_there_and_the_broker_has_settled() {
+    let blocked = |broker: &mut Broker| {
+        lag(
+            broker,
+            QueueLag { is_ordered: true, holder: Some("a".to_owned()), ..waiting(240_000, 240_000) },
+            (0, 0),
+        );
+    };
+    assert_eq!(rules(blocked), [(Error, "blocked-queue")]);
+    let after_restart = rules(|broker| {
+        blocked(broker);
+        broker.processes[1].restarted_ms = Some(10_000);
+    });
+    assert_eq!(after_restart, [(Note, "blocked-queue")]);
+    let just_started = rules(|broker| {
+        blocked(broker);
+        let consumers = broker.tables.as_mut().unwrap().consumers.values_mut().flatten();
+        consumers.for_each(|consumer| consumer.joined_ms = Some(1_000));
+    });
+    assert_eq!(just_started, []);
+}
+
+#[test]
+fn offsets_outside_their_queue_are_moved_back_into_it() {
+    for (offset, target) in [(9_000, "-o 5000 "), (10, "-o 70 ")] {
+        let found = findings(|broker| {
+            lag(broker, QueueLag { offset, min: 70, max: 5_000, ..QueueLag::default() }, (0, 0))
+        });
+        assert!(found[0].rule == "offset-out-of-range" && found[0].commands[0].contains(target), "{found:?}");
+    }
+}
+
+#[test]
+fn a_reconnected_client_is_no_duplicate_once_its_old_connection_is_silent() {
+    let twins = |silent_ms| {
+        rules(|broker| {
+            let consumers = broker.tables.as_mut().unwrap().consumers.get_mut("billing").unwrap();
+            (consumers[0].silent_ms, consumers[1].id, consumers[1].joined_ms) =
+                (silent_ms, "a".to_owned(), Some(30_000));
+        })
+    };
+    assert_eq!(twins(10_000), [(Error, "duplicate-client-id")]);
+    assert_eq!(twins(60_000), [(Note, "duplicate-client-id")]);
+}
+
+#[test]
+fn a_replica_that_is_behind_diverged_or_older_is_named() {
+    let behind = |ms| {
+        rules(|broker| {
+            status(broker, 0).peers[2].matched = 10;
+            diagnostics(broker).replication.behind_ms.insert("n2".to_owned(), ms);
+        })
+    };
+    assert_eq!(
+        [1_000, 10_000, 30_000].map(behind),
+        [vec![], vec![(Note, "replica-behind")], vec![(Warning, "replica-behind")]]
+    );
+    assert_eq!(
+        rules(|broker| status(broker, 1).state = "diverged".to_owned()),
+        [(Error, "replica-diverged")]
+    );
+    assert_eq!(rules(|broker| status(broker, 1).rebuilds = 1), [(Warning, "replica-diverged")]);
+    let older = findings(|broker| broker.processes[2].is_without_diagnostics = true);
+    assert_eq!(
+        (older[0].severity, older[0].rule, &*older[0].subject),
+        (Warning, "replica-version", "broker a, replica n2 (n2:1)")
+    );
+}
+
+#[test]
+fn what_could_not_be_asked_is_never_healthy() {
+    let silent = Failure { kind: FailureKind::TimedOut, text: String::new() };
+    assert_eq!(
+        rules(|broker| _ = broker.unreachable.insert("n3:1".to_owned(), silent)),
+        [(Warning, "broker-unreachable")]
+    );
+    assert_eq!(rules(|broker| broker.gaps.push("diagnostics: busy".to_owned())), [(Warning, "incomplete")]);
+    let restarting = findings(|broker| status(broker, 0).peers[2].alive = "no".to_owned());
+    assert_eq!(restarting[0].severity, Note);
+    assert!(!crate::doctor::headline("The cluster", &restarting).contains("healthy"));
+}

@@ -1,0 +1,168 @@
+//! A cluster at one moment, as plain data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+use diagnostics::{Consumer, Diagnostics, LostBroker, Messages};
+use protocol::body::{BrokerData, HARuntimeInfo, RaftStatusBody, SubscriptionGroupWrapper, TopicConfig};
+
+/// Everything that the rules know.
+#[derive(Debug, Clone, Default)]
+pub struct Snapshot {
+    pub(super) name_servers: Vec<NameServer>,
+    pub(super) brokers: Vec<Broker>,
+    /// The broker names that no name server lists any more.
+    pub(super) lost: BTreeMap<String, LostBroker>,
+    /// When it was taken, in milliseconds since 1970.
+    pub(super) at_ms: i64,
+}
+
+impl Snapshot {
+    /// When it was taken, in milliseconds since 1970.
+    pub fn at_ms(&self) -> i64 {
+        self.at_ms
+    }
+
+    /// The brokers whose leader responded.
+    pub(super) fn served(&self) -> impl Iterator<Item = (&Broker, &Tables)> + Clone {
+        self.brokers.iter().filter_map(|broker| Some((broker, broker.tables.as_ref()?)))
+    }
+
+    /// The processes that returned diagnostics.
+    pub(super) fn diagnosed(&self) -> impl Iterator<Item = (&Broker, &Process, &Diagnostics)> {
+        let processes =
+            self.brokers.iter().flat_map(|broker| broker.processes.iter().map(move |one| (broker, one)));
+        processes.filter_map(|(broker, process)| Some((broker, process, process.diagnostics.as_ref()?)))
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct NameServer {
+    pub address: String,
+    pub routes: Result<Routes, Failure>,
+}
+
+/// What one name server knows.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Routes {
+    pub brokers: BTreeMap<String, BrokerData>,
+    /// `None` if it does not list its topics.
+    pub topics: Option<BTreeSet<String>>,
+    /// The broker names that it lists without write permission.
+    pub read_only: BTreeSet<String>,
+    /// The broker names that have left it; `None` from RocketMQ and from earlier releases.
+    pub lost: Option<BTreeMap<String, LostBroker>>,
+}
+
+/// Why a request had no result.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Failure {
+    pub kind: FailureKind,
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    /// There is no connection, or the server is shutting down.
+    Down,
+    TimedOut,
+    /// The request lacks a user, or the user lacks a permission.
+    Denied,
+    /// The server does not know the request.
+    Unsupported,
+    Other,
+}
+
+/// All processes of one broker name.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Broker {
+    pub cluster: String,
+    pub name: String,
+    /// The listed processes that responded.
+    pub processes: Vec<Process>,
+    /// The others, by address.
+    pub unreachable: BTreeMap<String, Failure>,
+    /// What its leader knows.
+    pub tables: Option<Tables>,
+    /// What could not be asked of the processes that responded.
+    pub gaps: Vec<String>,
+}
+
+impl Broker {
+    /// The Raft leader, or the master.
+    pub fn leader(&self) -> Option<&Process> {
+        let leaders = self.processes.iter().filter(|process| process.is_leader());
+        leaders.max_by_key(|process| process.raft.as_ref().map(|raft| raft.term))
+    }
+
+    /// Where requests for this broker name go.
+    pub fn address(&self) -> &str {
+        self.leader().or_else(|| self.processes.first()).map_or("", |process| &process.address)
+    }
+
+    /// A setting of its leader.
+    pub fn setting<T: FromStr>(&self, key: &str) -> Option<T> {
+        self.leader()?.setting(key)
+    }
+
+    /// Whether one of its processes restarted within this time.
+    pub fn restarted_within(&self, ms: i64) -> bool {
+        self.processes.iter().any(|process| process.restarted_ms.is_some_and(|ago_ms| ago_ms < ms))
+    }
+}
+
+/// One broker process.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Process {
+    pub address: String,
+    /// Whether a name server lists it with id 0.
+    pub is_listed_master: bool,
+    /// The response to GET_BROKER_RUNTIME_INFO.
+    pub runtime: BTreeMap<String, String>,
+    pub settings: BTreeMap<String, String>,
+    pub raft: Option<RaftStatusBody>,
+    pub ha: Option<HARuntimeInfo>,
+    /// `None` from RocketMQ's brokers and from earlier releases.
+    pub diagnostics: Option<Diagnostics>,
+    /// Whether it does not know GET_DIAGNOSTICS.
+    pub is_without_diagnostics: bool,
+    /// By how much its clock is ahead of this machine's: at least, and at most.
+    pub clock_ahead_ms: Option<(i64, i64)>,
+    /// The time since its startup, if it had messages before that.
+    pub restarted_ms: Option<i64>,
+}
+
+impl Process {
+    pub fn is_leader(&self) -> bool {
+        self.raft.as_ref().map_or(self.is_listed_master, |raft| raft.ready)
+    }
+
+    /// `replica n0 (host:port)`, `master host:port` or `slave host:port`.
+    pub fn title(&self) -> String {
+        match &self.raft {
+            Some(raft) => format!("replica {} ({})", raft.node, self.address),
+            None if self.is_listed_master => format!("master {}", self.address),
+            None => format!("slave {}", self.address),
+        }
+    }
+
+    pub fn setting<T: FromStr>(&self, key: &str) -> Option<T> {
+        self.settings.get(key)?.parse().ok()
+    }
+
+    pub fn statistic<T: FromStr>(&self, key: &str) -> Option<T> {
+        self.runtime.get(key)?.parse().ok()
+    }
+}
+
+/// The topics, groups and messages of one broker name.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Tables {
+    pub topics: BTreeMap<String, TopicConfig>,
+    pub groups: SubscriptionGroupWrapper,
+    /// The consumers that are connected to the leader, by group.
+    pub consumers: BTreeMap<String, Vec<Consumer>>,
+    /// The ids of consumers that were asked about themselves and did not respond.
+    pub silent_consumers: BTreeSet<String>,
+    pub messages: Messages,
+}

@@ -1,0 +1,74 @@
+//! Numbers, times, lists and shell words as findings show them.
+
+use std::fmt::Display;
+
+/// The most items of a list that are named.
+const NAMED_MAX: usize = 5;
+
+/// A duration in its largest unit that gives at least 2.
+pub(super) fn span(ms: i64) -> String {
+    match ms.max(0) / 1_000 {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// `1 message`, `2 messages`.
+pub(super) fn several<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
+}
+
+/// The first few items, and the number of the others.
+pub(super) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+    let mut items = items.into_iter();
+    let named: Vec<String> = items.by_ref().take(NAMED_MAX).map(|item| item.to_string()).collect();
+    match items.count() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+/// Messages a second.
+pub(super) fn rate(per_second: f64) -> String {
+    if per_second < 10.0 { format!("{per_second:.1}/s") } else { format!("{per_second:.0}/s") }
+}
+
+/// A word that a shell passes on unchanged.
+pub(super) fn quoted(word: &str) -> String {
+    let is_plain = |one: char| one.is_ascii_alphanumeric() || "%+,-./:=@_".contains(one);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// A text on one line: names and filters come from clients, and must not pass for a line of the output.
+pub(super) fn one_line(text: &str) -> String {
+    let shown = |one: char| if one.is_control() { one.escape_unicode().to_string() } else { one.to_string() };
+    if text.contains(char::is_control) { text.chars().map(shown).collect() } else { text.to_owned() }
+}
+
+/// The host of `host:port`.
+pub(super) fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_clients_chose_stays_one_word_on_one_line() {
+        assert_eq!(quoted("%DLQ%billing"), "%DLQ%billing");
+        assert_eq!(quoted("a|b; rm 'x' $(y)"), r"'a|b; rm '\''x'\'' $(y)'");
+        assert_eq!(one_line("a\nERROR\u{1b}"), r"a\u{a}ERROR\u{1b}");
+    }
+
+    #[test]
+    fn times_and_lists_are_short() {
+        assert_eq!([-5, 119_999, 240_000, 7_200_000].map(span), ["0 s", "119 s", "4 min", "2 h"]);
+        assert_eq!(list(1..=7), "1, 2, 3, 4, 5 and 2 more");
+    }
+}

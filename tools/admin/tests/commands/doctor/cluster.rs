@@ -1,0 +1,248 @@
+//! A cluster in this process, with disks in memory, and the doctor's view of it.
+
+use std::net::TcpListener;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use broker::{Broker, Config, Start};
+use client::{
+    Client, ClientConfig, ConsumeFromWhere, ConsumerConfig, Message, MessageQueue, Producer, ProducerConfig,
+};
+use daemon::Properties;
+use disk::MemDisk;
+use namesrv::NameServer;
+use net::Network;
+use runtime::Runtime;
+use serde_json::Value;
+
+/// How long a test waits for a condition.
+const WAIT_MAX: Duration = Duration::from_secs(90);
+
+pub struct Cluster {
+    pub name_servers: Vec<NameServer>,
+    pub brokers: Vec<Broker>,
+    /// The value of `-n`.
+    pub addresses: String,
+    /// The value of the doctor's `--patience`.
+    pub patience: u32,
+}
+
+/// What the doctor printed with `--json`.
+#[derive(Debug)]
+pub struct Report {
+    pub code: ExitCode,
+    pub findings: Vec<Value>,
+}
+
+impl Report {
+    /// The findings above a note.
+    pub fn alarms(&self) -> Vec<&Value> {
+        self.findings.iter().filter(|finding| finding["severity"] != "note").collect()
+    }
+}
+
+pub fn free_port() -> u16 {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+pub fn name_server(port: u16) -> NameServer {
+    let mut config = namesrv::Config::default();
+    let keys =
+        [("bindAddress", "127.0.0.1"), ("listenPort", &port.to_string()), ("kvConfigPath", "/kv.json")];
+    config.update(&Properties::from_iter(keys)).unwrap();
+    NameServer::start(config, &Runtime::system(), &Network::Tcp, Arc::new(MemDisk::new())).unwrap()
+}
+
+/// Asks until there is a result. A failure shows the last attempt.
+pub async fn until<T, E: std::fmt::Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let began = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(result) => return result,
+            Err(last) => assert!(began.elapsed() < WAIT_MAX, "{last:#?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+}
+
+/// A text of a finding.
+pub fn text<'a>(finding: &'a Value, field: &str) -> &'a str {
+    finding[field].as_str().unwrap()
+}
+
+impl Cluster {
+    /// Name servers without brokers.
+    pub fn empty(name_servers: usize) -> Self {
+        let name_servers: Vec<NameServer> = (0..name_servers).map(|_| name_server(0)).collect();
+        let addresses: Vec<String> = name_servers.iter().map(|one| one.local_addr().to_string()).collect();
+        Self { name_servers, brokers: Vec::new(), addresses: addresses.join(";"), patience: 2 }
+    }
+
+    /// The masters broker-a, broker-b and so on.
+    pub async fn of_masters(count: usize, more: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::empty(1);
+        for name in ["broker-a", "broker-b", "broker-c"].into_iter().take(count) {
+            cluster.add(cluster.start_of(name, more)).await;
+        }
+        cluster
+    }
+
+    /// One master with the topic `orders`.
+    pub async fn with_orders(queues: u32) -> Self {
+        let cluster = Self::of_masters(1, &[("messageDelayLevel", "1s 1s 1s 1s 1s 1h")]).await;
+        cluster.run(&format!("updateTopic -c DefaultCluster -t orders -r {queues} -w {queues}")).await;
+        cluster
+    }
+
+    pub fn start_of(&self, name: &str, more: &[(&str, &str)]) -> Start {
+        let (port, grpc_port) = (free_port().to_string(), free_port().to_string());
+        let mut keys = Properties::from_iter([
+            ("brokerName", name),
+            ("namesrvAddr", &self.addresses),
+            ("storePathRootDir", "/store"),
+            ("bindAddress", "127.0.0.1"),
+            ("brokerIP1", "127.0.0.1"),
+            ("listenPort", &port),
+            ("grpcServerPort", &grpc_port),
+            ("mappedFileSizeCommitLog", "6291456"),
+            ("mappedFileSizeConsumeQueue", "60000"),
+            ("handOverWaitTimeSeconds", "1"),
+        ]);
+        more.iter().for_each(|(key, value)| keys.insert(*key, *value));
+        let (config, bound) = Config::parse(&keys).unwrap();
+        assert!(bound.unknown.is_empty(), "{:?}", bound.unknown);
+        Start { disk: Arc::new(MemDisk::new()), ..Start::new(config) }
+    }
+
+    /// What the three replicas of broker-a are started with.
+    pub fn starts_of_group(&self) -> Vec<Start> {
+        let peers = [0, 1, 2].map(|number| format!("n{number}-127.0.0.1:{}", free_port())).join(";");
+        let replica = |id| {
+            let keys = [
+                ("enableDLegerCommitLog", "true"),
+                ("dLegerGroup", "broker-a"),
+                ("dLegerPeers", &peers),
+                ("dLegerSelfId", id),
+                ("raftElectionTimeoutMin", "600"),
+                ("raftElectionTimeoutMax", "1200"),
+            ];
+            self.start_of("broker-a", &keys)
+        };
+        ["n0", "n1", "n2"].map(replica).into()
+    }
+
+    pub async fn add(&mut self, start: Start) {
+        self.brokers.push(Broker::start(start).await.unwrap());
+    }
+
+    pub fn address(&self, broker: usize) -> String {
+        self.brokers[broker].local_addr().to_string()
+    }
+
+    /// Runs mqadmin, which has a runtime of its own. Words may be in single quotes.
+    pub async fn mqadmin(&self, line: &str) -> (ExitCode, String) {
+        let pieces = line.split('\'').enumerate();
+        let words =
+            pieces.flat_map(
+                |(at, piece)| if at % 2 == 1 { vec![piece] } else { piece.split_whitespace().collect() },
+            );
+        let mut words: Vec<String> = words.map(str::to_owned).collect();
+        if !words.iter().any(|word| word == "-n") {
+            words.extend(["-n".to_owned(), self.addresses.clone()]);
+        }
+        let run = move || {
+            let mut out = Vec::new();
+            (admin::run(&words, &mut out), String::from_utf8(out).unwrap())
+        };
+        tokio::task::spawn_blocking(run).await.unwrap()
+    }
+
+    pub async fn run(&self, line: &str) -> String {
+        let (code, out) = self.mqadmin(line).await;
+        assert_eq!(code, ExitCode::SUCCESS, "{line}: {out}");
+        out
+    }
+
+    pub async fn doctor(&self, options: &str) -> Report {
+        let (code, out) = self.mqadmin(&format!("doctor --json -p {} {options}", self.patience)).await;
+        let lines = out.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        Report { code, findings: lines.filter(|line| line["rule"].is_string()).collect() }
+    }
+
+    /// Waits for a finding of this rule and severity. No other rule may report an error then.
+    pub async fn expect(&self, severity: &str, rule: &str) -> Value {
+        until(async || {
+            let report = self.doctor("").await;
+            let found = report
+                .findings
+                .iter()
+                .find(|one| one["rule"] == rule && one["severity"] == severity)
+                .cloned();
+            let Some(found) = found else { return Err(report) };
+            let errors = || report.findings.iter().filter(|one| one["severity"] == "error");
+            assert!(errors().all(|one| one["rule"] == rule), "{report:#?}");
+            let code = if errors().next().is_some() { 2 } else { u8::from(!report.alarms().is_empty()) };
+            assert_eq!(report.code, ExitCode::from(code));
+            Ok(found)
+        })
+        .await
+    }
+
+    /// Waits until nothing is above a note.
+    pub async fn expect_health(&self) {
+        until(async || {
+            let report = self.doctor("").await;
+            if report.alarms().is_empty() && report.code == ExitCode::SUCCESS { Ok(()) } else { Err(report) }
+        })
+        .await;
+    }
+
+    /// Runs the commands of a finding as they are, and returns their output.
+    pub async fn paste(&self, finding: &Value) -> String {
+        let mut out = String::new();
+        for command in finding["commands"].as_array().unwrap() {
+            out += &self.run(command.as_str().unwrap().strip_prefix("mqadmin ").unwrap()).await;
+        }
+        out
+    }
+
+    pub fn client(&self, id: &str) -> Client {
+        let often = Duration::from_millis(300);
+        let config = ClientConfig {
+            client_id: id.to_owned(),
+            heartbeat: often,
+            route_poll: often,
+            ..ClientConfig::new(&self.addresses)
+        };
+        Client::start(config).unwrap()
+    }
+
+    /// Sends messages to a queue of `orders` on broker-a, and returns their ids.
+    pub async fn send(&self, queue: i32, tag: &str, bodies: &[&str]) -> Vec<String> {
+        let client = self.client("producer");
+        let producer = Producer::start(&client, ProducerConfig::new("shop")).unwrap();
+        let mut ids = Vec::new();
+        for body in bodies {
+            let message = Message::new("orders", (*body).to_owned()).with_tag(tag);
+            let sent =
+                producer.send_to(message, &MessageQueue::new("orders", "broker-a", queue)).await.unwrap();
+            ids.push(sent.message_id().to_owned());
+        }
+        client.stop().await;
+        ids
+    }
+}
+
+/// A consumer of `billing` whose periods are as much shorter as the doctor's patience is.
+pub fn billing(topic: &str, filter: &str) -> ConsumerConfig {
+    let often = Duration::from_millis(100);
+    ConsumerConfig {
+        from_where: ConsumeFromWhere::ConsumeFromFirstOffset,
+        persist: often,
+        rebalance: often * 3,
+        suspend: often,
+        hold_max: often * 5,
+        ..ConsumerConfig::new("billing").subscribe(topic, filter)
+    }
+}

@@ -1,0 +1,220 @@
+//! Troubles of consumers and producers that speak gRPC.
+
+use futures_util::{StreamExt, stream};
+use grpc::messages::receive_message_response::Content;
+use grpc::messages::telemetry_command::Command;
+use grpc::messages::*;
+use grpc::{Answers, Client};
+use net::Network;
+
+use super::cluster::{Cluster, text};
+
+/// A consumer of the group `billing` and the topic `orders`.
+struct Consumer {
+    client: Client,
+    filter: FilterExpression,
+    _telemetry: Answers<TelemetryCommand>,
+}
+
+async fn connect(cluster: &Cluster, id: &str) -> Client {
+    Client::connect(&Network::Tcp, &cluster.brokers[0].grpc_addr().unwrap().to_string(), id).await.unwrap()
+}
+
+async fn send(client: &Client, body: &str, change: impl FnOnce(&mut SystemProperties)) {
+    let mut system = SystemProperties { message_id: format!("id-{body}"), ..SystemProperties::default() };
+    change(&mut system);
+    let message = Message {
+        topic: Some(Resource::named("orders")),
+        body: body.to_owned().into(),
+        system_properties: Some(system),
+        ..Message::default()
+    };
+    let sent: SendMessageResponse =
+        client.call("SendMessage", &SendMessageRequest { messages: vec![message] }).await.unwrap();
+    assert_eq!(sent.status.unwrap().code, Code::Ok as i32);
+}
+
+impl Consumer {
+    async fn start(cluster: &Cluster, id: &str, kind: FilterType, expression: &str) -> Self {
+        let (client, group) = (connect(cluster, id).await, Some(Resource::named("billing")));
+        let filter = FilterExpression { r#type: kind as i32, expression: expression.to_owned() };
+        let entry =
+            SubscriptionEntry { topic: Some(Resource::named("orders")), expression: Some(filter.clone()) };
+        let subscription =
+            Subscription { group: group.clone(), subscriptions: vec![entry], ..Subscription::default() };
+        let settings =
+            Settings { pub_sub: Some(settings::PubSub::Subscription(subscription)), ..Settings::default() };
+        let first = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
+        let mut telemetry =
+            client.converse("Telemetry", stream::iter([first]).chain(stream::pending())).await.unwrap();
+        telemetry.next().await.unwrap();
+        let heartbeat = HeartbeatRequest { group, client_type: ClientType::PushConsumer as i32 };
+        client.call::<HeartbeatResponse>("Heartbeat", &heartbeat).await.unwrap();
+        Self { client, filter, _telemetry: telemetry }
+    }
+
+    /// Receives one message as a push consumer does, and returns its id and receipt handle.
+    async fn receive(&self) -> (String, String) {
+        let request = ReceiveMessageRequest {
+            group: Some(Resource::named("billing")),
+            message_queue: Some(MessageQueue {
+                topic: Some(Resource::named("orders")),
+                ..MessageQueue::default()
+            }),
+            filter_expression: Some(self.filter.clone()),
+            batch_size: 1,
+            auto_renew: true,
+            long_polling_timeout: Some(Duration::from_ms(20_000)),
+            ..ReceiveMessageRequest::default()
+        };
+        let pieces: Vec<ReceiveMessageResponse> =
+            self.client.ask("ReceiveMessage", &request).await.unwrap().all().await.unwrap();
+        let system = pieces.into_iter().find_map(|piece| match piece.content {
+            Some(Content::Message(message)) => message.system_properties,
+            _ => None,
+        });
+        system.map(|system| (system.message_id, system.receipt_handle.unwrap())).unwrap()
+    }
+
+    async fn acknowledge(&self, receipt_handle: String) {
+        let entries = vec![AckMessageEntry { receipt_handle, ..AckMessageEntry::default() }];
+        let request = AckMessageRequest {
+            group: Some(Resource::named("billing")),
+            topic: Some(Resource::named("orders")),
+            entries,
+        };
+        self.client.call::<AckMessageResponse>("AckMessage", &request).await.unwrap();
+    }
+
+    async fn fail(&self, receipt_handle: String) {
+        let request = ChangeInvisibleDurationRequest {
+            group: Some(Resource::named("billing")),
+            topic: Some(Resource::named("orders")),
+            receipt_handle,
+            invisible_duration: Some(Duration::from_ms(50)),
+            ..ChangeInvisibleDurationRequest::default()
+        };
+        self.client
+            .call::<ChangeInvisibleDurationResponse>("ChangeInvisibleDuration", &request)
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocked_fifo_group_names_its_message_attempt_and_holder_and_the_command_unblocks_it() {
+    let cluster = Cluster::of_masters(1, &[]).await;
+    cluster.run("updateTopic -c DefaultCluster -t orders -r 1 -w 1 -a +message.type=FIFO").await;
+    cluster.run("updateSubGroup -c DefaultCluster -g billing -o true").await;
+    let consumer = Consumer::start(&cluster, "holder", FilterType::Tag, "*").await;
+    for body in ["first", "bad", "next"] {
+        send(&consumer.client, body, |system| system.message_group = Some("key".to_owned())).await;
+    }
+    consumer.acknowledge(consumer.receive().await.1).await;
+    consumer.fail(consumer.receive().await.1).await;
+    consumer.receive().await;
+    let _other = Consumer::start(&cluster, "other", FilterType::Tag, "*").await;
+    let finding = cluster.expect("error", "blocked-queue").await;
+    assert!(
+        text(&finding, "summary").ends_with("by message id-bad (offset 1, attempt 2, client holder)"),
+        "{finding}"
+    );
+    cluster.paste(&finding).await;
+    let (id, handle) = consumer.receive().await;
+    assert_eq!(id, "id-next");
+    consumer.acknowledge(handle).await;
+    cluster.paste(&cluster.expect("warning", "more-consumers-than-queues").await).await;
+    cluster.expect_health().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_poison_message_is_found_while_others_are_consumed() {
+    let cluster = Cluster::with_orders(1).await;
+    let consumer = Consumer::start(&cluster, "c", FilterType::Tag, "*").await;
+    send(&consumer.client, "bad", |_| {}).await;
+    for _ in 0..3 {
+        consumer.fail(consumer.receive().await.1).await;
+    }
+    consumer.receive().await;
+    send(&consumer.client, "good", |_| {}).await;
+    consumer.acknowledge(consumer.receive().await.1).await;
+    let finding = cluster.expect("warning", "poison-message").await;
+    assert_eq!(finding["summary"], "poison message id-bad keeps failing (offset 0, attempt 3, client c)");
+    assert!(cluster.paste(&finding).await.contains("retryMaxTimes=2"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_a_push_consumer_keeps_holding_is_found_while_later_ones_are_consumed() {
+    let cluster = Cluster::with_orders(1).await;
+    let consumer = Consumer::start(&cluster, "c", FilterType::Tag, "*").await;
+    send(&consumer.client, "hang", |_| {}).await;
+    consumer.receive().await;
+    let consume = async {
+        for number in 0.. {
+            send(&consumer.client, &format!("good-{number}"), |_| {}).await;
+            consumer.acknowledge(consumer.receive().await.1).await;
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        finding = cluster.expect("warning", "consumer-stuck") => {
+            assert!(text(&finding, "summary").contains("message id-hang (offset 0, client c)"), "{finding}");
+        }
+        () = consume => unreachable!(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consumers_may_outnumber_queues_but_must_agree_on_their_filter() {
+    let cluster = Cluster::with_orders(1).await;
+    let _usual = (
+        Consumer::start(&cluster, "a", FilterType::Tag, "paid").await,
+        Consumer::start(&cluster, "b", FilterType::Tag, "paid").await,
+    );
+    assert!(cluster.doctor("").await.alarms().is_empty());
+    let _odd = Consumer::start(&cluster, "c", FilterType::Sql, "total > 5").await;
+    let finding = cluster.expect("error", "inconsistent-subscriptions").await;
+    assert!(
+        text(&finding, "summary")
+            .ends_with(r#"client c filters orders by "SQL92: total > 5" instead of "paid""#),
+        "{finding}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_that_an_sql_filter_excludes_are_no_stall() {
+    let cluster = Cluster::with_orders(1).await;
+    let _consumer = Consumer::start(&cluster, "c", FilterType::Sql, "total > 5").await;
+    cluster.send(0, "t", &["good"; 10]).await;
+    cluster.expect("warning", "filter-matches-nothing").await;
+    assert_eq!(
+        cluster.doctor("").await.findings.iter().filter(|finding| finding["group"] == "billing").count(),
+        1
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_that_is_connected_and_does_not_receive_is_found() {
+    let cluster = Cluster::with_orders(1).await;
+    let consumer = Consumer::start(&cluster, "lazy", FilterType::Tag, "*").await;
+    send(&consumer.client, "good", |_| {}).await;
+    let finding = cluster.expect("error", "queue-not-consumed").await;
+    assert_eq!(finding["evidence"][1], "consumers: lazy");
+    cluster.paste(&finding).await;
+    consumer.acknowledge(consumer.receive().await.1).await;
+    cluster.expect_health().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_transaction_without_a_producer_is_found() {
+    let cluster = Cluster::of_masters(1, &[]).await;
+    cluster.run("updateTopic -c DefaultCluster -t orders -a +message.type=TRANSACTION").await;
+    let producer = connect(&cluster, "p").await;
+    send(&producer, "half", |system| system.message_type = MessageType::Transaction as i32).await;
+    let finding = cluster.expect("warning", "open-transactions").await;
+    assert!(
+        text(&finding, "summary").ends_with("message id-half; no producer of group orders is connected"),
+        "{finding}"
+    );
+}

@@ -1,0 +1,7 @@
+//! `mqadmin doctor`: each trouble is planted at real brokers with real clients, and must cause its finding and no other error.
+
+mod cluster;
+mod grpc_clients;
+mod metadata;
+mod remoting_clients;
+mod servers;

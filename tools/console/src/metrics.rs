@@ -1,0 +1,75 @@
+//! The page for Prometheus: the findings of the last checkup.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use admin::doctor::Severity;
+use daemon::metrics::{Collector, DescriptorEncoder, Labels, Registry, write_gauge};
+use daemon::{MetricsServer, Tasks};
+use net::Network;
+
+use crate::console::Console;
+use crate::error::ConsoleError;
+
+/// The most findings that have a time series; the worst come first.
+const SERIES_MAX: usize = 1_000;
+
+/// Serves the page until `tasks` stop.
+pub(crate) fn start(
+    address: SocketAddr,
+    network: &Network,
+    console: &Arc<Console>,
+    tasks: &Tasks,
+) -> Result<(), ConsoleError> {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(FindingMetrics(Arc::clone(console))));
+    let server = MetricsServer::start(address, network, registry, tasks)?;
+    tracing::info!(address = %server.local_addr(), "serving metrics");
+    Ok(())
+}
+
+#[derive(Debug)]
+struct FindingMetrics(Arc<Console>);
+
+impl Collector for FindingMetrics {
+    fn encode(&self, mut page: DescriptorEncoder<'_>) -> fmt::Result {
+        // Before the first checkup zero findings would claim health.
+        let Some(checkup) = self.0.watched.checkup.read().clone() else { return Ok(()) };
+        let totals = [Severity::Error, Severity::Warning, Severity::Note].map(|severity| {
+            let count = checkup.findings.iter().filter(|finding| finding.severity == severity).count();
+            (vec![("severity", severity.name().to_owned())], count as f64)
+        });
+        write_gauge(&mut page, "trireme_doctor_findings", "findings of mqadmin doctor, by severity", totals)?;
+        let mut each = BTreeMap::<Labels, f64>::new();
+        for finding in checkup.findings.iter().take(SERIES_MAX) {
+            let labels = vec![
+                ("severity", finding.severity.name().to_owned()),
+                ("rule", finding.rule.to_owned()),
+                ("consumer_group", label(finding.group.as_deref())),
+                ("topic", label(finding.topic.as_deref())),
+                ("broker", label(finding.broker.as_deref())),
+            ];
+            *each.entry(labels).or_default() += 1.0;
+        }
+        write_gauge(
+            &mut page,
+            "trireme_doctor_finding",
+            "findings of mqadmin doctor, by rule and subject",
+            each,
+        )?;
+        let at = [(Labels::new(), checkup.snapshot.at_ms() as f64 / 1_000.0)];
+        write_gauge(
+            &mut page,
+            "trireme_doctor_last_check_timestamp_seconds",
+            "time of the last check, in Unix seconds",
+            at,
+        )
+    }
+}
+
+/// A client may subscribe to a name that no topic can have, and that would break the page.
+fn label(name: Option<&str>) -> String {
+    name.unwrap_or_default().replace(|one: char| one.is_control() || one == '"' || one == '\\', "?")
+}
