@@ -89,6 +89,7 @@ pub(super) async fn complete(
             tables.consumers.get(group).into_iter().flatten().filter_map(|one| one.subscriptions.get(topic));
         let excused_ms = if filters.any(|filter| filter != "*") { PULL_WAIT_MS } else { 0 };
         for queue in queues {
+            queue.age_ms = queue.age_ms.filter(|age_ms| *age_ms >= 2 * excused_ms);
             queue.stalled_ms = (queue.stalled_ms - excused_ms).max(0);
             queue.holder = locks.get(&(group.clone(), topic.clone(), queue.queue)).cloned();
             queue.is_ordered = queue.holder.is_some();
