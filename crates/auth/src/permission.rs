@@ -176,7 +176,7 @@ pub fn permission(code: RequestCode) -> Permission {
         | Code::ResetConsumerClientOffset | Code::UpdateColdDataFlowCtrConfig | Code::RemoveColdDataFlowCtrConfig
         | Code::SetCommitLogReadMode => Cluster(CHANGE),
         Code::RaftAddReplica | Code::RaftRemoveReplica | Code::RaftTransferLeader | Code::RaftTrustReplica => Cluster(CHANGE),
-        Code::RaftFinalizeUpgrade | Code::RedeliverMessage | Code::Backup => Cluster(CHANGE),
+        Code::RaftFinalizeUpgrade | Code::RedeliverMessage => Cluster(CHANGE),
         Code::RaftAnnounceReplica | Code::TakeTransactionChecks => Cluster(CHANGE),
         // The first proves by itself which broker sends it; the probes of containers have no password. A connection can give up
         // only its own calls.

@@ -236,7 +236,6 @@ codes! {
         GetMessageStates = 10131 "GET_MESSAGE_STATES",
         ListDelayedMessages = 10132 "LIST_DELAYED_MESSAGES",
         RedeliverMessage = 10133 "REDELIVER_MESSAGE",
-        Backup = 10134 "BACKUP",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",
         PeekMessage = 200052 "PEEK_MESSAGE",
