@@ -46,6 +46,7 @@ pub(crate) fn catch_up(
     let mut reading = Reading { table, store, half_queue, ended: RoaringTreemap::new() };
     let copied_before = match origin {
         StoreOrigin::Classic => {
+            finish_rebuild(store)?;
             reading.read_classic(offsets, end)?;
             reading.half_queue.max_offset()
         }
@@ -59,6 +60,18 @@ pub(crate) fn catch_up(
     let open = table.open();
     if open > 0 {
         tracing::info!(open, "open transactions loaded; checking back with their producers");
+    }
+    Ok(())
+}
+
+/// A classic store opens before it has rebuilt the queues of a long log, as after a restore. The table needs two of them now, and a
+/// start that failed would begin the rebuild anew each time.
+fn finish_rebuild(store: &MessageStore) -> Result<(), OperationError> {
+    let is_unreadable =
+        |name: &str| store.find_queue(name, 0).is_some_and(|queue| queue.unit(queue.min_offset()).is_err());
+    if is_unreadable(topic::TRANSACTION_HALF) || is_unreadable(topic::TRANSACTION_OP_HALF) {
+        tracing::warn!("the start waits until the queues of transactions are rebuilt from the log");
+        store.rebuild_queues()?;
     }
     Ok(())
 }
