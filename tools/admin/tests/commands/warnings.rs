@@ -42,7 +42,7 @@ fn other_likely_mistakes_are_named() {
         ("topicLst", 2, "Did you mean topicList?"),
         ("topicRoute --topci orders", 2, "Did you mean --topic?"),
         ("tail -t order", 1, "did you mean orders?"),
-        (&classic, 1, "in no group"),
+        (&classic, 1, "enableDLegerCommitLog"),
     ] {
         let ended = terminal.run(line, b"");
         assert!(ended.code == code && ended.errors.contains(expected), "{line}: {ended:?}");
