@@ -187,7 +187,7 @@ impl Case<'_> {
         if self.facts.state.is_none() && self.facts.connection.consume_type == Some(ConsumeType::ConsumePop) {
             return (State::Unknown, None, POPPED.to_owned());
         }
-        match self.consumed(None, "the group is past it, and it has no retry or dead letter".to_owned()) {
+        match self.consumed(None, "the group is past it without a retry or dead letter; a reset or a later start may have skipped it".to_owned()) {
             (State::Consumed, ..) if !is_filter_known => {
                 let detail = "the group is past it, but the broker does not know the group's filter";
                 (State::ConsumedOrFiltered, None, detail.to_owned())

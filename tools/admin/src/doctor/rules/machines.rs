@@ -9,7 +9,7 @@ use super::Exam;
 use crate::doctor::finding::Severity::{Error, Warning};
 use crate::doctor::finding::Subject;
 use crate::doctor::snapshot::{Broker, Process};
-use crate::doctor::words::{host, list, several, span};
+use crate::doctor::words::{host, list, quoted, several, span};
 
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
@@ -66,11 +66,12 @@ fn disk_usage(exam: &mut Exam<'_>, broker: &Broker, process: &Process) {
     if let Some(ms) = full_in_ms.filter(|ms| *ms > 0) {
         finding.evidence(format!("at the current rate it is full in {}", span(ms)));
     }
+    let address = quoted(&process.address);
     let hours: i64 = process.setting("fileReservedTime").unwrap_or(72);
     finding
         .advice(format!("add disk space. Or shorten the retention of {hours} h, which deletes older messages even if they are unconsumed:"))
-        .put_setting(&process.address, "fileReservedTime", (hours / 2).max(1))
-        .mqadmin("deleteExpiredCommitLog", &[("-b", &process.address)]);
+        .last_resort(&format!("mqadmin updateBrokerConfig -b {address} -k fileReservedTime -v {}", (hours / 2).max(1)))
+        .last_resort(&format!("mqadmin deleteExpiredCommitLog -b {address}"));
 }
 
 fn slowness(exam: &mut Exam<'_>, broker: &Broker, process: &Process, diagnostics: &Diagnostics) {
