@@ -189,6 +189,8 @@ facts! {
         in_flight: i64,
         /// The age of the oldest unconsumed message that the group's filter matches; `None` if there is none.
         age_ms: Option<i64>,
+        /// Why the broker cannot read that message.
+        read_error: Option<String>,
         /// How long that message has waited while the group consumed nothing of this queue.
         stalled_ms: i64,
         /// How long a push consumer that pops has held that message.

@@ -253,7 +253,7 @@ impl<'a> Reading<'a> {
             positions.map(|(position, known)| self.lag(position, now_ms - known.1, filter_reader, now_ms));
         let mut queues: Vec<QueueLag> = lags.collect();
         let lag = queues.iter().map(|queue| queue.lag).sum();
-        queues.sort_by_key(|queue| Reverse((queue.stalled_ms, queue.age_ms)));
+        queues.sort_by_key(|queue| Reverse((queue.read_error.is_some(), queue.stalled_ms, queue.age_ms)));
         queues.truncate(QUEUES_OF_ONE_MAX);
         for queue in &mut queues {
             let waiting = queue.message.take().and_then(|message| message.position);
@@ -285,8 +285,9 @@ impl<'a> Reading<'a> {
         let (start, consumed) = (position.start(), position.consumed());
         let open = popped.as_ref().and_then(|popped| popped.first.as_ref());
         let waiting = open.map(|open| open.offset).or_else(|| self.first_match(queue, start, max, reader));
-        let stored_ms =
-            waiting.and_then(|offset| parts.store.store_time(name, queue, unsigned(offset)).ok()?);
+        let stored = waiting.map_or(Ok(None), |offset| parts.store.store_time(name, queue, unsigned(offset)));
+        let read_error = stored.as_ref().err().map(ToString::to_string);
+        let stored_ms = stored.ok().flatten();
         let age_ms = stored_ms.map(|stored_ms| (now_ms - stored_ms).max(0));
         let held_ms = open.and_then(|open| open.held_since_ms).map_or(0, |since_ms| now_ms - since_ms);
         let lock = LockQueue {
@@ -303,6 +304,7 @@ impl<'a> Reading<'a> {
             lag: max - consumed,
             in_flight: (fetched.min(max) - consumed).max(0),
             age_ms,
+            read_error,
             stalled_ms: age_ms.map_or(0, |age_ms| age_ms.min(unmoved_ms)),
             held_ms,
             message: waiting

@@ -1,14 +1,14 @@
-//! Rules about single messages: those that keep failing, dead letters, and transactions that stay open.
+//! Rules about single messages: those that cannot be read or keep failing, dead letters, and transactions that stay open.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use diagnostics::{OpenTransactions, Parked, Retry};
+use diagnostics::{OpenTransactions, Parked, Progress, Retry};
 use protocol::body::SubscriptionGroupConfig;
 use protocol::topic;
 
 use super::Exam;
-use crate::doctor::finding::Severity::Warning;
+use crate::doctor::finding::Severity::{Error, Warning};
 use crate::doctor::finding::Subject;
 use crate::doctor::snapshot::{Broker, Tables};
 use crate::doctor::words::{several, span};
@@ -33,6 +33,7 @@ pub(super) fn check(exam: &mut Exam<'_>) {
             .dead_letters
             .iter()
             .for_each(|(group, parked)| letters.entry(group).or_default().push(parked));
+        messages.progress.iter().for_each(|progress| read_errors(exam, broker, progress));
         messages.transactions.iter().for_each(|open| transactions(exam, broker, open));
         messages.expired_transactions.iter().for_each(|parked| expired_transactions(exam, broker, parked));
     }
@@ -77,6 +78,17 @@ fn poison(exam: &mut Exam<'_>, broker: &Broker, tables: &Tables, retry: &Retry) 
             .advice("look at the message, and fix the consumer. The last command dead-letters this and all other messages of the group after as many attempts.")
             .put_group(broker, &SubscriptionGroupConfig { retry_max_times, ..config.clone() });
     }
+}
+
+fn read_errors(exam: &mut Exam<'_>, broker: &Broker, progress: &Progress) {
+    let failed = progress.queues.iter().find_map(|queue| Some((queue.queue, queue.read_error.as_ref()?)));
+    let Some((queue, error)) = failed else { return };
+    let (group, topic) = (Some(progress.group.as_str()), Some(progress.topic.as_str()));
+    let subject = Subject { group, topic, queue: Some(queue), ..Subject::broker(&broker.name) };
+    exam.add(Error, "read-fails", subject, "the broker cannot read the group's next message")
+        .evidence(error)
+        .advice("after a restore, wait until the broker has rebuilt its queues. Otherwise check its disk and its log.")
+        .mqadmin("topicStatus", &[("-t", &progress.topic)]);
 }
 
 fn dead_letters(exam: &mut Exam<'_>, group: &str, all: &[&Parked]) {

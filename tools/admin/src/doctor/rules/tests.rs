@@ -102,6 +102,13 @@ fn waiting(age_ms: i64, stalled_ms: i64) -> QueueLag {
 }
 
 #[test]
+fn a_message_that_the_broker_cannot_read_is_an_error() {
+    let queue =
+        QueueLag { age_ms: None, read_error: Some("the queue lacks files".to_owned()), ..waiting(0, 0) };
+    assert_eq!(rules(|broker| lag(broker, queue, (0, 0))), [(Error, "read-fails")]);
+}
+
+#[test]
 fn an_old_backlog_that_drains_is_a_note_and_one_that_grows_meets_retention() {
     const HOUR_MS: i64 = 3_600_000;
     assert_eq!(rules(|_| {}), []);
