@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime::Runtime;
-use tokio::sync::watch;
+use runtime::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use workloads::Dice;

@@ -57,7 +57,7 @@ impl Workload for TransactionWorkload {
         let field = field.clone();
         Box::pin(async move {
             // Producers must stay connected, because brokers check back about open transactions.
-            let (stop, receiver) = tokio::sync::watch::channel(false);
+            let (stop, receiver) = runtime::watch::channel(false);
             let mut answering = field.clone();
             answering.stop = receiver;
             let answering = tokio::spawn(answer_questions(answering));
