@@ -119,7 +119,7 @@ impl Field {
     async fn wait(&self, time: Duration) {
         if !time.is_zero() {
             let mut stop = self.stop.clone();
-            let _ = tokio::time::timeout(time, stop.wait_for(|stop| *stop)).await;
+            drop(tokio::time::timeout(time, stop.wait_for(|stop| *stop)).await);
         }
     }
 
