@@ -276,7 +276,7 @@ impl<'a> Binding<'a> {
             }
             // Java takes comments only in lines of their own. A password, which is not shown, may well contain a `#`.
             let is_shown = || section.get(key).is_some_and(|shown| shown.contains('#'));
-            if value.contains(" #") || value.contains("\t#") || (value.contains('#') && is_shown()) {
+            if value.contains('#') && (is_shown() || self.properties.commented().any(|other| other == key)) {
                 self.commented.push(key.to_owned());
             }
             self.set.insert(key.to_owned());

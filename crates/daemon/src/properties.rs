@@ -48,6 +48,12 @@ impl Properties {
         self.overwritten.get(key).map_or(&[], Vec::as_slice)
     }
 
+    /// The keys whose value has a blank and a `#`. Java takes comments only in lines of their own: `/data # ours` is a path.
+    pub fn commented(&self) -> impl Iterator<Item = &str> {
+        let is_commented = |value: &str| value.contains(" #") || value.contains("\t#");
+        self.iter().filter(move |(_, value)| is_commented(value)).map(|(key, _)| key)
+    }
+
     /// Reads a file: UTF-8, or else ISO-8859-1, which is how Java reads every one. So a file whose comments are GBK is read
     /// as well; only its comments look strange.
     pub fn parse_bytes(bytes: &[u8]) -> Result<Self, PropertiesError> {
