@@ -18,6 +18,7 @@ pub mod hostile;
 pub mod json;
 pub mod language;
 pub mod message;
+pub mod message_group;
 pub mod message_id;
 pub mod own_fields;
 pub mod perm;

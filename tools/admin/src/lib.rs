@@ -42,7 +42,6 @@ use std::process::ExitCode;
 
 use daemon::suggestion;
 pub use error::AdminError;
-pub use produce::queue_of_group;
 use protocol::version;
 
 use crate::call::{Call, Command};

@@ -14,7 +14,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::input::Input;
 use self::placement::Placement;
-pub use self::placement::queue_of_group;
 use self::sender::Sender;
 use crate::call::{Call, Command};
 use crate::options::Opt;

@@ -4,6 +4,7 @@
 
 use anyhow::ensure;
 use protocol::body::{MessageQueue, TopicRouteData};
+use protocol::message_group::queue_of_group;
 use protocol::tags::java_hash;
 use protocol::{perm, properties, topic};
 
@@ -65,7 +66,7 @@ impl Placement {
     pub fn target(&mut self, message: &Outgoing) -> Target {
         let group = properties::get(&message.properties, properties::SHARDING_KEY);
         let queue = match (group, &message.origin) {
-            (Some(group), _) => queue_of_group(group, self.queues.len()),
+            (Some(group), _) => queue_of_group(group, self.queues.len() as u32) as usize,
             (None, Some((broker, id))) => {
                 let same = self.queues.binary_search_by(|queue| order(queue).cmp(&(broker, *id)));
                 let other = (java_hash(broker) as u32).wrapping_add(*id as u32) as usize;
@@ -92,33 +93,4 @@ impl Placement {
 
 fn order(queue: &MessageQueue) -> (&String, i32) {
     (&queue.broker_name, queue.queue_id)
-}
-
-/// The index of a message group's queue. Source: RocketMQ 5.5.0 `SendMessageQueueSelector`, with Guava's jump consistent hash.
-pub fn queue_of_group(group: &str, queues: usize) -> usize {
-    let (mut state, mut candidate, mut next) = (i64::from(java_hash(group)) as u64, 0, 0);
-    while (0..queues as i64).contains(&next) {
-        candidate = next;
-        state = state.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
-        let draw = ((state >> 33) as i32).wrapping_add(1);
-        next = ((candidate + 1) as f64 / (f64::from(draw) / f64::from(1_u32 << 31))) as i64;
-    }
-    candidate as usize
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Computed by Guava 32.0.1, as in the test of the gRPC endpoint.
-    #[test]
-    fn a_group_has_the_queue_that_the_grpc_endpoint_gives_it() {
-        for (group, expected) in [("order-2", [0, 2, 11, 22, 184]), ("订单", [0, 7, 7, 7, 50])] {
-            assert_eq!(
-                [1, 8, 16, 24, 1_024].map(|queues| queue_of_group(group, queues)),
-                expected,
-                "{group}"
-            );
-        }
-    }
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use admin::message_json;
 use admin::messages::Found;
 use admin::story::{self, Redelivery};
-use admin::{message_json, queue_of_group};
 use client::{Message, MessageQueue};
+use protocol::message_group::queue_of_group;
 use protocol::{perm, properties, topic};
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +104,7 @@ async fn queue_for(console: &Console, topic: &str, group: &str) -> Result<Messag
         .iter()
         .flat_map(|data| (0..data.write_queue_nums).map(|id| (data.broker_name.as_str(), id)))
         .collect();
-    let queue = queues.get(queue_of_group(group, queues.len()));
+    let queue = queues.get(queue_of_group(group, queues.len() as u32) as usize);
     let (broker, id) = queue
         .ok_or_else(|| ConsoleError::Message { reason: format!("topic {topic} has no writable queue") })?;
     Ok(MessageQueue::new(topic, *broker, *id))

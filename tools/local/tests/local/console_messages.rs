@@ -84,7 +84,7 @@ async fn a_message_is_sent_shown_as_stored_followed_and_redelivered() {
         &mut browser,
         &[("body", BODY), ("properties", "account=9007199254740993\nsum=a=b"), ("message_group", "order-7")],
     );
-    let index = admin::queue_of_group("order-7", 8);
+    let index = protocol::message_group::queue_of_group("order-7", 8) as usize;
     browser.wait_for_text(&format!(
         "Stored in queue {} of {}",
         index % 4,
