@@ -120,6 +120,34 @@ async fn a_master_notices_that_its_store_was_restored_and_remembers_that_after_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_master_notices_that_a_store_without_messages_was_restored() {
+    let (directory, backup) = (start(&[]).await.stop().await, Arc::new(TempDir::new().expect("a directory")));
+    copy(directory.path(), backup.path());
+    let served = start_in(&backup, &[]).await;
+    send(&served.client(), 10, "new").await;
+    for (group, offset) in [("G", 8), ("H", 1)] {
+        assert_eq!(new_from(&served.client(), group, offset).await, 10);
+    }
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_is_founded_on_a_restored_classic_store_skips_no_new_message() {
+    let peers = format!("n0-127.0.0.1:{}", free_port());
+    let keys = alone(&peers);
+    let served = start(&keys[..3]).await;
+    send(&served.client(), 3, "old").await;
+    let (directory, backup) = (served.stop().await, Arc::new(TempDir::new().expect("a directory")));
+    copy(directory.path(), backup.path());
+    let served = start_in(&backup, &keys).await;
+    let client = served.client();
+    until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
+    send(&client, 10, "new").await;
+    assert_eq!(new_from(&client, "G", 8).await, 10);
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_master_notices_a_snapshot_of_its_last_run_that_was_copied_over_its_files() {
     let directory = Arc::new(TempDir::new().expect("a directory"));
     let served = start_in(&directory, &[]).await;

@@ -41,7 +41,7 @@ impl From<LossChange> for Change {
 /// The time from one loss whose offsets are assigned again to the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Epoch {
-    /// Where the log ended; 0 for no loss.
+    /// Where the log ended; 1 for an empty log, and 0 for no loss.
     restored_at: u64,
     /// Consumer → topic → queues.
     verified: BTreeMap<String, BTreeMap<String, BTreeSet<u32>>>,
@@ -158,7 +158,8 @@ impl OffsetTable {
         let position = store.applied();
         // An earlier release ends at a gap.
         if loss == Loss::Restore || version < GroupVersion::V2 {
-            return LossChange::Restore { position }.into();
+            // 0 stands for no loss. No message begins at 1.
+            return LossChange::Restore { position: position.max(1) }.into();
         }
         store.continue_after_power_cut(position);
         LossChange::PowerCut { position }.into()

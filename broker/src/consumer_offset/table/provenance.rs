@@ -117,7 +117,7 @@ impl OffsetTable {
         if is_reader && owner.is_none() {
             return Ok(Provenance::Trusted);
         }
-        let end = signed(store.queue_end_at(topic, queue, position)?);
+        let end = if position == 1 { 0 } else { signed(store.queue_end_at(topic, queue, position)?) };
         // A stored offset beyond that end was reached in the present log, by pops or by a tool.
         let stored = stored.unwrap_or(end);
         let is_present = is_reader || is_resumed || offset <= end.max(stored);

@@ -7,4 +7,5 @@ mod state_files;
 
 pub(crate) use ha::{HaRole, bind as bind_ha};
 pub(crate) use local_log::{LocalLog, LocalParts};
+pub(crate) use origin::is_copy;
 pub(crate) use state_files::StateFiles;

@@ -11,7 +11,7 @@ const NAME: &str = "origin";
 const TEMPORARY: &str = "origin.tmp";
 
 /// Whether the store is not the one that a master last ran on. A store without the file, as earlier releases leave it, is no copy.
-pub(super) fn is_copy(disk: &dyn Disk, root: &Path) -> bool {
+pub(crate) fn is_copy(disk: &dyn Disk, root: &Path) -> bool {
     let path = root.join(NAME);
     let is_own = |identity| read_whole(disk, &path).is_ok_and(|content| content == Some(text(identity)));
     disk.identity(&path).is_some_and(|identity| !is_own(identity))

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use config::{Config, Identity, LiveConfig, RaftKeys, RaftPeer, number_of};
 use disk::{Bug, Disk, Reserve, Segments, planted};
 use parking_lot::Mutex;
-use raft_log::{Bootstrap, GroupError, RaftLog, is_of_group};
+use raft_log::{Bootstrap, GroupError, Loss, RaftLog, is_of_group};
 use runtime::Runtime;
 use store::{Hooks, MessageStore, StoreError};
 
@@ -22,10 +22,10 @@ use super::sick_leader::GaveAway;
 use super::start_log::LogParts;
 use super::state_file::StateFile;
 use super::version_table::VersionTable;
-use crate::local::StateFiles;
+use crate::local::{StateFiles, is_copy};
 use crate::state::{Extent, Tables};
 use crate::store_config;
-use crate::{LogOwner, Opening, OperationError, StoreOrigin};
+use crate::{GroupVersion, LogOwner, Opening, OperationError, StoreOrigin};
 
 /// The directory of Raft's own files, under the store's root.
 pub(crate) const DIRECTORY: &str = "raft";
@@ -299,6 +299,11 @@ fn inherit(
     if end > 0 {
         StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
         owner.store_opened(&classic, StoreOrigin::Classic)?;
+        if is_copy(&**disk, &config.root_dir()) {
+            tracing::warn!("the store is a copy; consumers that have read past its end will be moved back");
+            let changes = owner.entries_lost(Loss::Restore, &classic, GroupVersion::V1);
+            tables.apply(&changes).map_err(|error| OperationError::Raft(error.to_string()))?;
+        }
     }
     classic.close()?;
     if end > 0 && !planted(Bug::ClassicTablesUnsaved) {
