@@ -62,10 +62,11 @@ fn update(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
         return reply.answer(Err(LogError::Busy.into()));
     }
     let is_slave = !service.log.has_peers() && !service.log.is_leader();
-    let note = match (is_slave, may_be_old) {
-        (true, _) => OffsetTable::note_at_slave,
-        (false, true) => OffsetTable::note_old,
-        (false, false) => OffsetTable::note,
+    let OffsetRequests { offsets, store, .. } = &**service;
+    let note = |Consumer { group, topic, queue, .. }: Consumer<'_>, offset| match (is_slave, may_be_old) {
+        (true, _) => offsets.note_at_slave(store, group, topic, queue, offset),
+        (false, true) => offsets.note_old(group, topic, queue, offset),
+        (false, false) => offsets.note(group, topic, queue, offset),
     };
     if let Err(error) = service.note(&request, note) {
         return reply.answer(Err(error));
@@ -117,11 +118,7 @@ impl OffsetRequests {
     }
 
     /// Notes an offset, if it is valid.
-    fn note(
-        &self,
-        request: &Request,
-        note: fn(&OffsetTable, &str, &str, u32, i64),
-    ) -> Result<(), BrokerError> {
+    fn note(&self, request: &Request, note: impl FnOnce(Consumer<'_>, i64)) -> Result<(), BrokerError> {
         let header: UpdateConsumerOffsetRequestHeader = request.header()?;
         let group = self.groups.get(&header.consumer_group);
         group
@@ -137,10 +134,13 @@ impl OffsetRequests {
         let (group, caller) = (header.consumer_group.as_str(), &request.caller);
         let consumer = Consumer { group, topic: topic.name(), queue, caller };
         let membership = || self.clients.membership(group, caller);
-        let provenance = self.offsets.provenance(&self.store, consumer, membership, header.commit_offset)?;
+        let taken =
+            self.offsets.offset_to_take(&self.store, &request.command, consumer, header.commit_offset);
+        let Some(offset) = taken else { return Ok(()) };
+        let provenance = self.offsets.provenance(&self.store, consumer, membership, offset)?;
         // The group's next pull moves it to its stored offset.
         if !matches!(provenance, Provenance::Lost(_)) {
-            note(&self.offsets, &header.consumer_group, &header.topic, queue, header.commit_offset);
+            note(consumer, offset);
         }
         Ok(())
     }

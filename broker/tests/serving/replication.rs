@@ -427,6 +427,47 @@ async fn a_slave_refuses_sends_and_serves_consumers_when_its_master_is_gone() {
     promoted.stop().await;
 }
 
+/// A group commits 8 of 10 messages at the slave. Meanwhile the master does `away` without its slave. Returns the group's offset at
+/// the master afterwards.
+async fn handed_over(away: impl AsyncFnOnce(Arc<TempDir>) -> Arc<TempDir>) -> Option<i64> {
+    let (_names, names) = Matchmaker::listen();
+    let port = crate::trio::free_port().to_string();
+    let keys = [("namesrvAddr", &*names), ("listenPort", &port)];
+    let first = start(&keys).await;
+    send_many(&first, "T", 10).await;
+    first.client().consume("c1", "G", "T", "*").await;
+    let follower = slave(&names).await;
+    caught_up(&first, &follower).await;
+    until("the slave has the group", || follower.broker.parts().groups.get("G").is_some()).await;
+    let directory = first.stop().await;
+    assert_eq!(follower.client().commit("G", "T", 0, 8).await, 0);
+    let back = start_in(&away(directory).await, &keys).await;
+    let client = back.client();
+    until_asked("the master has an offset", async || client.offset("G", "T", Some(false)).await.0 == 0).await;
+    let offset = client.offset("G", "T", Some(false)).await.1;
+    follower.stop().await;
+    back.stop().await;
+    offset
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_master_takes_its_slaves_offset_only_for_the_same_messages() {
+    let recreate = async |directory: Arc<TempDir>| {
+        let alone = start_in(&directory, &[]).await;
+        crate::popping::delete_topic(&alone.client(), "T").await;
+        send_many(&alone, "T", 10).await;
+        alone.stop().await
+    };
+    let lose_all = async |_| {
+        let alone = start(&[]).await;
+        send_many(&alone, "T", 10).await;
+        alone.client().consume("c1", "G", "T", "*").await;
+        alone.stop().await
+    };
+    let offsets = tokio::join!(handed_over(async |same| same), handed_over(recreate), handed_over(lose_all));
+    assert_eq!(offsets, (Some(8), Some(0), Some(0)));
+}
+
 /// From now on only the last `span` bytes of the log count as being in memory.
 fn remember_only(served: &Served, span: u64) {
     let limits = ReadLimits { memory_span: span, ..ReadLimits::default() };

@@ -182,7 +182,7 @@ async fn a_master_that_returns_takes_over_the_offsets_that_were_committed_at_its
 #[tokio::test(start_paused = true)]
 async fn a_restarted_slave_hands_its_offsets_over_unless_the_master_has_reset_the_group() {
     // -1 stands for no offset.
-    for (before, at_master, expected) in [(3, 3, 6), (3, 4, 4), (3, 1, 1), (-1, -1, 0)] {
+    for (before, at_master, expected) in [(3, 3, 6), (3, 4, 4), (3, 1, 1), (-1, -1, 0), (3, -1, 0)] {
         let world = World::new();
         let _names = listen(&world, "10.0.0.9:9876", Arc::new(Names { master: Mutex::new("10.0.0.5") }));
         let master = Arc::new(Master { offset: before.into(), ..Master::default() });
@@ -202,4 +202,19 @@ async fn a_restarted_slave_hands_its_offsets_over_unless_the_master_has_reset_th
         assert_eq!((master.offset.load(Ordering::Relaxed), at_slave), (expected, Some(expected)));
         slave.stop().await.expect("it stops");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slave_rewinds_an_offset_that_its_master_has_deleted() {
+    let world = World::new();
+    let _names = listen(&world, "10.0.0.9:9876", Arc::new(Names { master: Mutex::new("10.0.0.5") }));
+    let master = Arc::new(Master { offset: 6.into(), ..Master::default() });
+    let _master = listen(&world, "10.0.0.5:10911", Arc::clone(&master) as Arc<dyn Handler>);
+    let slave = world.start(&SLAVE).await;
+    pass(Duration::from_secs(30)).await;
+    assert_eq!(world.client().offset("G", "T", Some(false)).await.1, Some(6));
+    master.offset.store(-1, Ordering::Relaxed);
+    pass(Duration::from_secs(30)).await;
+    assert_eq!(world.client().offset("G", "T", Some(false)).await.1, Some(0));
+    slave.stop().await.expect("it stops");
 }

@@ -9,7 +9,9 @@ use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode};
 
 use super::slave_commits::SlaveCommit;
-use super::{OffsetChange, OffsetCommit, OffsetTable, QueueOffsets, TABLE, commit_all, commit_bytes};
+use super::{
+    OffsetChange, OffsetCommit, OffsetTable, QueueName, QueueOffsets, TABLE, commit_all, commit_bytes,
+};
 use crate::state::{Change, Keep, StateError, TableFile, decode, encode, pretty, read_file};
 
 /// Separates topic and group in a key. Source: RocketMQ `ConsumerOffsetManager.TOPIC_GROUP_SEPARATOR`.
@@ -24,6 +26,10 @@ fn by_key(offsets: impl IntoIterator<Item = ((String, String), QueueOffsets)>) -
         (format!("{topic}{SEPARATOR}{group}"), queues.into_iter().filter_map(signed).collect())
     };
     offsets.into_iter().map(entry).collect()
+}
+
+fn offset_in(offsets: &OffsetsByKey, group: &str, topic: &str, queue: u32) -> Option<i64> {
+    offsets.get(&format!("{topic}{SEPARATOR}{group}"))?.get(&i32::try_from(queue).ok()?).copied()
 }
 
 /// Group, topic, queue and offset of each entry.
@@ -76,12 +82,11 @@ impl TableFile for OffsetTable {
         !self.at_slave.lock().is_empty()
     }
 
-    fn requests_for_master(&self, text: &[u8]) -> Vec<RemotingCommand> {
+    fn requests_for_master(&self, text: &[u8], has_lost_messages: bool) -> Vec<RemotingCommand> {
         let master: ConsumerOffsetSerializeWrapper = read_file(TABLE, text).unwrap_or_default();
-        self.commits_for_master(|(group, topic, queue)| {
-            let queues = master.offset_table.get(&format!("{topic}{SEPARATOR}{group}"))?;
-            queues.get(&i32::try_from(*queue).ok()?).copied()
-        })
+        let at_master =
+            |(group, topic, queue): &QueueName| offset_in(&master.offset_table, group, topic, *queue);
+        self.commits_for_master(at_master, has_lost_messages)
     }
 
     fn master_answered(&self, request: &RemotingCommand) {
@@ -134,14 +139,21 @@ impl TableFile for OffsetTable {
         self.changes.load(Acquire)
     }
 
-    /// Adds to the known offsets: a master's table may lack some that were committed here before.
+    /// A known offset that the text lacks becomes 0: the master has deleted its topic or its group, or has lost it. The old offset
+    /// would skip messages of a new topic of that name, and without any the group would begin at the end of the queue.
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
         let body: ConsumerOffsetSerializeWrapper = read_file(TABLE, text)?;
         let before = self.changes();
         if let Some(losses) = &body.losses {
             self.losses.restore(decode(TABLE, losses.as_bytes())?);
         }
-        for (group, topic, queue, offset) in entries(&body.offset_table) {
+        let is_lacking = |known: &OffsetCommit| {
+            offset_in(&body.offset_table, &known.group, &known.topic, known.queue).is_none()
+        };
+        let lacking: Vec<OffsetCommit> = self.commits().filter(is_lacking).collect();
+        let rewound =
+            lacking.iter().map(|known| (known.group.as_str(), known.topic.as_str(), known.queue, 0));
+        for (group, topic, queue, offset) in entries(&body.offset_table).chain(rewound) {
             let is_own = || self.at_slave.lock().contains_key(&(group.into(), topic.into(), queue));
             if self.get(group, topic, queue) != Some(offset) && !is_own() {
                 // A master that returns as a slave has no consumer left to give its resets to.
@@ -155,9 +167,7 @@ impl TableFile for OffsetTable {
             self.resets.assign(group, topic, &[(queue, offset)].into());
         }
         for (group, topic, queue, base) in body.slave_commit_table.iter().flat_map(entries) {
-            self.at_slave
-                .lock()
-                .insert((group.into(), topic.into(), queue), SlaveCommit { base, offset: None });
+            self.at_slave.lock().insert((group.into(), topic.into(), queue), SlaveCommit::new(base));
         }
         Ok(self.changes() != before)
     }

@@ -1,15 +1,19 @@
 //! The offsets that consumers have committed at a slave, until its master has them.
 //!
 //! Always true: the master only gets offsets that are ahead of its own. Those of an earlier run may be days old, so they count only
-//! if the master's offset is above 0 and has not changed: otherwise the group may have been reset, or its topic recreated.
+//! if the master's offset is above 0 and has not changed: otherwise the group may have been reset, or its topic recreated. An offset
+//! that does not count becomes 0 at a master that has none: without any, the group would begin at the end of the queue.
 
 use protocol::header::UpdateConsumerOffsetRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
+use store::MessageStore;
 
-use super::{OffsetTable, QueueName};
+use super::{Consumer, OffsetTable, QueueName};
 
 /// Stands for "no offset" in the file.
 const NO_OFFSET: i64 = -1;
+/// The field in which a slave names the last message before an offset, by its position in the log. RocketMQ ignores it.
+const LAST_CONSUMED: &str = "lastConsumedPhysicalOffset";
 
 /// One queue of a group.
 #[derive(Debug, Clone, Copy)]
@@ -17,21 +21,60 @@ pub(super) struct SlaveCommit {
     /// The master's offset, as the slave knew it before the first commit.
     pub(super) base: i64,
     /// The last commit of this run. That of an earlier run is the table's offset.
-    pub(super) offset: Option<i64>,
+    offset: Option<i64>,
+    /// The position of the message before `offset`.
+    last_consumed: Option<u64>,
+}
+
+impl SlaveCommit {
+    pub(super) fn new(base: i64) -> Self {
+        Self { base, offset: None, last_consumed: None }
+    }
+}
+
+/// The position of the message before an offset.
+fn position_before(store: &MessageStore, topic: &str, queue: u32, offset: i64) -> Option<u64> {
+    let unit = store.find_queue(topic, queue)?.unit(u64::try_from(offset).ok()?.checked_sub(1)?).ok()??;
+    unit.is_message().then_some(unit.physical_offset)
 }
 
 impl OffsetTable {
     /// Notes an offset on a slave, which keeps it for its master.
-    pub(crate) fn note_at_slave(&self, group: &str, topic: &str, queue: u32, offset: i64) {
+    pub(crate) fn note_at_slave(
+        &self,
+        store: &MessageStore,
+        group: &str,
+        topic: &str,
+        queue: u32,
+        offset: i64,
+    ) {
         let base = self.get(group, topic, queue).unwrap_or(NO_OFFSET);
+        let last_consumed = position_before(store, topic, queue, offset);
         self.note(group, topic, queue, offset);
         let Some(name) = self.name(group, topic, queue) else { return };
         let mut at_slave = self.at_slave.lock();
         let first = || {
             self.save_whole();
-            SlaveCommit { base, offset: None }
+            SlaveCommit::new(base)
         };
-        at_slave.entry(name).or_insert_with(first).offset = Some(offset);
+        let commit = at_slave.entry(name).or_insert_with(first);
+        *commit = SlaveCommit { offset: Some(offset), last_consumed, ..*commit };
+    }
+
+    /// Called on a master: the offset to take from a request, which may be a slave's. If the slave's queue had other messages, its
+    /// topic was deleted since, and the offset would skip messages of the new one.
+    pub(crate) fn offset_to_take(
+        &self,
+        store: &MessageStore,
+        request: &RemotingCommand,
+        Consumer { group, topic, queue, .. }: Consumer<'_>,
+        offset: i64,
+    ) -> Option<i64> {
+        let Some(at_slave) = request.ext_fields.get(LAST_CONSUMED) else { return Some(offset) };
+        if at_slave.parse().ok() == position_before(store, topic, queue, offset) {
+            return Some(offset);
+        }
+        self.get(group, topic, queue).is_none().then_some(0)
     }
 
     /// Called on a master: it may have been a slave before.
@@ -39,26 +82,31 @@ impl OffsetTable {
         self.retain_slave_commits(|_, _| false);
     }
 
-    /// The requests for a master that has these offsets.
+    /// The requests for a master that has these offsets, and may have lost messages that consumers read here.
     pub(super) fn commits_for_master(
         &self,
         at_master: impl Fn(&QueueName) -> Option<i64>,
+        has_lost_messages: bool,
     ) -> Vec<RemotingCommand> {
         let mut requests = Vec::new();
         self.retain_slave_commits(|name @ (group, topic, queue), commit| {
             let known = at_master(name).unwrap_or(NO_OFFSET);
-            let is_unchanged = known == commit.base;
-            let of_earlier_run = || match known {
-                // Without any offset the group would begin at the end of the queue.
-                NO_OFFSET => is_unchanged.then_some(0),
-                _ => self.get(group, topic, *queue).filter(|_| is_unchanged && known > 0),
-            };
-            commit.offset = commit.offset.or_else(of_earlier_run).filter(|offset| *offset > known);
+            let was_deleted = known == NO_OFFSET && commit.base != NO_OFFSET;
+            let of_earlier_run =
+                || self.get(group, topic, *queue).filter(|_| known == commit.base && known > 0);
+            let counting =
+                commit.offset.or_else(of_earlier_run).filter(|_| !has_lost_messages && !was_deleted);
+            commit.offset = Some(counting.unwrap_or(0)).filter(|offset| *offset > known);
+            commit.last_consumed = commit.last_consumed.filter(|_| counting.is_some());
             let Some(commit_offset) = commit.offset else { return false };
             let (consumer_group, topic) = ((&**group).into(), (&**topic).into());
             let queue_id = i32::try_from(*queue).unwrap_or(i32::MAX);
             let header = UpdateConsumerOffsetRequestHeader { consumer_group, topic, queue_id, commit_offset };
-            requests.push(RemotingCommand::request_with(RequestCode::UpdateConsumerOffset, &header));
+            let mut request = RemotingCommand::request_with(RequestCode::UpdateConsumerOffset, &header);
+            if let Some(position) = commit.last_consumed {
+                request.ext_fields.insert(LAST_CONSUMED, &position.to_string());
+            }
+            requests.push(request);
             true
         });
         requests

@@ -82,8 +82,9 @@ pub trait TableFile {
         false
     }
 
-    /// On a slave: the requests that give those changes to a master whose table has this text.
-    fn requests_for_master(&self, _text: &[u8]) -> Vec<RemotingCommand> {
+    /// On a slave: the requests that give those changes to a master whose table has this text, and whose log may lack
+    /// messages that this slave has.
+    fn requests_for_master(&self, _text: &[u8], _has_lost_messages: bool) -> Vec<RemotingCommand> {
         Vec::new()
     }
 

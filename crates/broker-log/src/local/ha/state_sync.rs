@@ -162,13 +162,12 @@ impl StateSync {
         }
         *fetched = None;
         let text = self.fetch(master, table, false).await?.unwrap_or_default();
-        let requests = file().map(|file| file.requests_for_master(&text)).unwrap_or_default();
+        let requests_if =
+            |has_lost| file().map(|file| file.requests_for_master(&text, has_lost)).unwrap_or_default();
+        let mut requests = requests_if(false);
         if !requests.is_empty() && self.has_lost_messages(master).await? {
             tracing::warn!(master, "the master has lost messages; dropping the offsets committed here");
-            for request in &requests {
-                file().inspect(|file| file.master_answered(request));
-            }
-            return Ok(());
+            requests = requests_if(true);
         }
         for request in requests {
             let answer =
