@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Credentials;
+use diagnostics::{LOST_BROKERS, LostBroker};
 use jiff::tz::TimeZone;
 use net::{ClientTls, Network, Tls};
 use protocol::body::{Body, BrokerData, ClusterInfo, TopicRouteData};
@@ -154,6 +155,15 @@ impl Session {
     /// All clusters and brokers.
     pub async fn cluster_info(&self) -> Result<ClusterInfo, AdminError> {
         self.name_server_body(RemotingCommand::request(RequestCode::GetBrokerClusterInfo)).await
+    }
+
+    /// The broker names that went down without being drained. They are in no route and no cluster. RocketMQ's name server knows none.
+    pub(crate) async fn lost_brokers(&self) -> Result<BTreeMap<String, LostBroker>, AdminError> {
+        let request =
+            RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true");
+        let response = self.ask_name_server(request).await?;
+        let lost = response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok());
+        Ok(lost.unwrap_or_default())
     }
 
     /// The brokers of a cluster, by name.

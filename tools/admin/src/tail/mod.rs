@@ -8,15 +8,14 @@ mod printer;
 mod start;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeSet, BinaryHeap};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use diagnostics::{LOST_BROKERS, LostBroker};
 use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use protocol::body::MessageQueue;
-use protocol::{RemotingCommand, RequestCode, perm};
+use protocol::perm;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
@@ -111,11 +110,7 @@ fn warn_of_unreadable_queues(brokers: &TopicBrokers<'_>) {
 
 /// A broker name that is down is in no route, so nothing else tells that an export may be incomplete.
 async fn warn_of_lost_brokers(brokers: &TopicBrokers<'_>) {
-    let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true");
-    let Ok(response) = brokers.session.ask_name_server(request).await else { return };
-    let lost: Option<BTreeMap<String, LostBroker>> =
-        response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok());
-    for name in lost.unwrap_or_default().into_keys() {
+    for name in brokers.session.lost_brokers().await.unwrap_or_default().into_keys() {
         warn(&format!("{name} is down; any messages of {} there are left out", brokers.topic));
     }
 }

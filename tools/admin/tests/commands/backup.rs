@@ -114,6 +114,17 @@ fn restore(terminal: &mut Terminal, backup: &str, settings: &[(&str, &str)]) {
 }
 
 #[test]
+fn a_backup_of_a_cluster_fails_for_a_broker_name_that_is_down_and_copies_the_others() {
+    let mut terminal = Terminal::start(&["a", "b"], &[]);
+    terminal.create_topic("kept", 1);
+    terminal.stop_broker();
+    eventually("b is not listed", || terminal.succeed("clusterList", b"").lines().count() == 2);
+    let backup = terminal.run("backup -c DefaultCluster -d partial", b"");
+    assert!(backup.code == 1 && backup.errors.contains("no backup of b"), "{backup:?}");
+    assert!(terminal.directory.path().join("partial/a/backup.json").exists());
+}
+
+#[test]
 fn a_backup_of_a_busy_master_is_restored() {
     back_up_and_restore("classic master", &[]);
 }
