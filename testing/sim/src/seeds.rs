@@ -17,7 +17,7 @@ use disk::Rare;
 use parking_lot::Mutex;
 use sim::run::{Outcome, Scenario, run};
 
-/// A run takes seconds. One that takes this long has a task that never waits, so that simulated time stands still.
+/// A run takes seconds. One that takes this long on a free processor has a task that never waits, so that simulated time stands still.
 const RUN_MAX: Duration = Duration::from_secs(180);
 /// In a biased search one in so many runs is aimed at a rare branch.
 const AIMED_PART: u64 = 4;
@@ -149,18 +149,29 @@ pub(crate) fn on_own_thread(scenario: &Scenario) -> Outcome {
 
 /// Does the work of one run on a new thread. If it does not end, that is a finding, and this process ends.
 pub(crate) fn watched<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T {
-    let (running, ended) = mpsc::channel::<()>();
+    let (running, ended) = mpsc::channel();
     std::thread::scope(|scope| {
+        let began = Instant::now();
         let worker = scope.spawn(move || {
-            let _running = running;
+            let _ = running.send(std::fs::canonicalize("/proc/thread-self").ok());
             work()
         });
-        if ended.recv_timeout(RUN_MAX) == Err(RecvTimeoutError::Timeout) {
-            say(&line(seed, "the run does not end: a task of a server never waits"));
-            std::process::exit(1);
+        let thread = ended.recv().ok().flatten();
+        while ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout) {
+            let starved = thread.as_deref().and_then(time_waited_for_processor).unwrap_or_default();
+            if began.elapsed() > RUN_MAX + starved {
+                say(&line(seed, "the run does not end: a task of a server never waits"));
+                std::process::exit(1);
+            }
         }
         worker.join().expect("a run ends")
     })
+}
+
+/// How long a thread was ready to run while other programs had the processors. `thread` is its directory in `/proc`.
+fn time_waited_for_processor(thread: &Path) -> Option<Duration> {
+    let figures = std::fs::read_to_string(thread.join("schedstat")).ok()?;
+    figures.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
 #[cfg(test)]
