@@ -468,6 +468,33 @@ async fn a_master_takes_its_slaves_offset_only_for_the_same_messages() {
     assert_eq!(offsets, (Some(8), Some(0), Some(0)));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_master_that_returns_on_an_empty_disk_leaves_its_slave_the_tables() {
+    let (_names, names) = Matchmaker::listen();
+    let port = crate::trio::free_port().to_string();
+    let keys = [("namesrvAddr", &*names), ("listenPort", &port)];
+    let first = start(&keys).await;
+    send_many(&first, "T", 10).await;
+    first.client().consume("c1", "G", "T", "*").await;
+    assert_eq!(first.client().commit("G", "T", 0, 7).await, 0);
+    let follower = slave(&names).await;
+    caught_up(&first, &follower).await;
+    let (at_slave, parts) = (follower.client(), follower.broker.parts());
+    until("the slave has the offset", || parts.offsets.get("G", "T", 0) == Some(7)).await;
+    first.stop().await;
+    let empty = start(&keys).await;
+    send_many(&empty, "T", 1).await;
+    empty.client().consume("c1", "G", "T", "*").await;
+    // A hand-over shows that the slave has talked to the new master, and a second one that it has finished that round.
+    for queue in [1, 2] {
+        assert_eq!(at_slave.commit("G", "T", queue as i32, 0).await, 0);
+        until("the master has it", || empty.broker.parts().offsets.get("G", "T", queue).is_some()).await;
+    }
+    assert_eq!(parts.offsets.get("G", "T", 0), Some(7));
+    follower.stop().await;
+    empty.stop().await;
+}
+
 /// From now on only the last `span` bytes of the log count as being in memory.
 fn remember_only(served: &Served, span: u64) {
     let limits = ReadLimits { memory_span: span, ..ReadLimits::default() };

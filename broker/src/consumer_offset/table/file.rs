@@ -83,7 +83,7 @@ impl TableFile for OffsetTable {
     }
 
     fn requests_for_master(&self, text: &[u8], has_lost_messages: bool) -> Vec<RemotingCommand> {
-        let master: ConsumerOffsetSerializeWrapper = read_file(TABLE, text).unwrap_or_default();
+        let Ok(master) = read_file::<ConsumerOffsetSerializeWrapper>(TABLE, text) else { return Vec::new() };
         let at_master =
             |(group, topic, queue): &QueueName| offset_in(&master.offset_table, group, topic, *queue);
         self.commits_for_master(at_master, has_lost_messages)

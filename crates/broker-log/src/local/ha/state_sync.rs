@@ -115,10 +115,17 @@ impl StateSync {
         if fetched.as_ref().is_some_and(|fetched| fetched.master != master) {
             *fetched = None;
         }
+        let Ok(has_lost_messages) = self.has_lost_messages(master).await else {
+            if is_news {
+                tracing::warn!(master, "the master does not respond; keeping the tables that this slave has");
+            }
+            return false;
+        };
         let (mut is_whole, mut tables) = (true, Vec::new());
         for table in self.log.files.synced_tables() {
-            is_whole &= self.give_own_changes(master, table, fetched).await.is_ok();
-            if table.follows_log && fetched.is_some() {
+            is_whole &= self.give_own_changes(master, table, has_lost_messages, fetched).await.is_ok();
+            // A master that returns on an empty disk must not wipe the only copy of its tables.
+            if has_lost_messages || (table.follows_log && fetched.is_some()) {
                 continue;
             }
             match self.fetch(master, table, is_news).await {
@@ -154,6 +161,7 @@ impl StateSync {
         &self,
         master: &str,
         table: SyncedTable,
+        has_lost_messages: bool,
         fetched: &mut Option<Fetched>,
     ) -> Result<(), Missing> {
         let file = || self.log.files.files().find(|(id, _)| *id == table.id).map(|(_, file)| file);
@@ -162,13 +170,11 @@ impl StateSync {
         }
         *fetched = None;
         let text = self.fetch(master, table, false).await?.unwrap_or_default();
-        let requests_if =
-            |has_lost| file().map(|file| file.requests_for_master(&text, has_lost)).unwrap_or_default();
-        let mut requests = requests_if(false);
-        if !requests.is_empty() && self.has_lost_messages(master).await? {
+        if has_lost_messages {
             tracing::warn!(master, "the master has lost messages; dropping the offsets committed here");
-            requests = requests_if(true);
         }
+        let requests =
+            file().map(|file| file.requests_for_master(&text, has_lost_messages)).unwrap_or_default();
         for request in requests {
             let answer =
                 self.client.call(master, request.clone(), ANSWER_WITHIN).await.map_err(|_| Missing)?;
