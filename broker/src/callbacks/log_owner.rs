@@ -74,6 +74,10 @@ impl LogOwner for BrokerOwner {
         changes
     }
 
+    fn has_lagged(&self, store: &MessageStore) -> bool {
+        self.offsets.has_slave_commit_beyond(store)
+    }
+
     fn entries_lost(&self, loss: Loss, store: &MessageStore, version: GroupVersion) -> Vec<Change> {
         vec![OffsetTable::entries_lost(loss, store, version)]
     }

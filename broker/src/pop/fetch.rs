@@ -396,7 +396,12 @@ impl Popper {
         let (store, topic) = (&self.parts.store, pop.topic.name());
         let (min, max) = (store.min_offset(topic, queue), store.max_offset(topic, queue));
         let is_young = || is_young(store, &self.parts.config.get(), topic, queue);
-        if pop.from_start || is_young() { min } else { max.saturating_sub(1).max(min) }
+        if pop.from_start || is_young() {
+            return min;
+        }
+        // The group may have popped before a restore, and have lost its offsets with it.
+        let first_new = self.parts.offsets.first_since_restore(store, topic, queue).unwrap_or(max);
+        max.saturating_sub(1).min(first_new).max(min)
     }
 }
 

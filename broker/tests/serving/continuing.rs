@@ -80,6 +80,38 @@ async fn a_group_that_pulls_begins_an_added_queue_at_its_first_message_and_a_new
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_added_queue_begins_at_its_first_message_also_after_another_member_has_caught_up() {
+    let (_world, broker, client) = World::serving(&[]).await;
+    make_topic(&client, "TopicA", 1).await;
+    client.consume("c1", "G", "TopicA", "*").await;
+    assert_eq!(client.commit("G", "TopicA", 0, 0).await, 0);
+    make_topic(&client, "TopicA", 2).await;
+    fill_old_queue(&broker, &client, 1).await;
+    client.send("TopicA", 0, "last", "").await;
+    assert_eq!(client.offset("G", "TopicA", None).await.1, Some(0));
+    assert_eq!(client.commit("G", "TopicA", 0, 1).await, 0);
+    assert_eq!(broker.parts().offsets.get("G", "TopicA", 1), Some(1));
+    broker.stop().await.expect("it stops");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_without_offsets_pops_every_message_since_the_log_has_lost_its_end() {
+    let (world, broker, client) = World::serving(&[]).await;
+    fill_old_queue(&broker, &client, 0).await;
+    client.consume("c1", "Ahead", "TopicA", "*").await;
+    broker.stop().await.expect("it stops");
+    let slave = world.start(&[("brokerRole", "SLAVE"), ("brokerId", "1")]).await;
+    assert_eq!(world.client().commit("Ahead", "TopicA", 0, 9).await, 0);
+    slave.stop().await.expect("it stops");
+    let (broker, client) = (world.start(&[]).await, world.client());
+    for body in ["x", "y", "z"] {
+        client.send("TopicA", 0, body, "").await;
+    }
+    assert_eq!(pop_from_end(&world, &client, ANY).await, ["x", "y", "z"]);
+    broker.stop().await.expect("it stops");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_running_consumer_gets_a_reset_that_was_made_before_a_restart_once() {
     let (mut world, broker, client) = World::serving(&[]).await;
     client.send("TopicA", 0, "a", "").await;

@@ -148,6 +148,32 @@ async fn a_group_that_is_founded_on_a_restored_classic_store_skips_no_new_messag
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lagging_slave_that_takes_over_skips_no_new_message() {
+    let peers = format!("n0-127.0.0.1:{}", free_port());
+    let of_group = alone(&peers);
+    let of_master = &of_group[..3];
+    for (keys, has_gap) in [(of_master, false), (&of_group, false), (&of_group, true)] {
+        let served = start(of_master).await;
+        send(&served.client(), 3, "old").await;
+        served.client().consume("c1", "G", "TopicA", "*").await;
+        let as_slave = [of_master, &[("brokerRole", "SLAVE"), ("brokerId", "1")]].concat();
+        let slave = start_in(&served.stop().await, &as_slave).await;
+        if has_gap {
+            // The master has reported a later end of the queue.
+            slave.broker.parts().store.note_given_out(vec![("TopicA".into(), 0, 8)]).expect("noted");
+        }
+        assert_eq!(slave.client().commit("G", "TopicA", 0, 8).await, 0);
+        let served = start_in(&slave.stop().await, keys).await;
+        let client = served.client();
+        until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
+        send(&client, 10, "new").await;
+        assert_eq!(client.offset("G", "TopicA", Some(false)).await.1, Some(3));
+        assert_eq!(new_from(&client, "G", 8).await, 10);
+        served.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_master_notices_a_snapshot_of_its_last_run_that_was_copied_over_its_files() {
     let directory = Arc::new(TempDir::new().expect("a directory"));
     let served = start_in(&directory, &[]).await;

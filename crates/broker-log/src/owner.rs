@@ -39,6 +39,11 @@ pub trait LogOwner: Send + Sync + 'static {
     /// copy of a running broker's files has a log that is older than its tables.
     fn corrections(&self, store: &MessageStore) -> Vec<Change>;
 
+    /// Whether the store was a slave's, and consumers have committed offsets there that it would assign again. Ask before `corrections`.
+    fn has_lagged(&self, _store: &MessageStore) -> bool {
+        false
+    }
+
     /// The changes that a new leader or master makes first when its log may have lost committed entries. The store has all that are left.
     fn entries_lost(&self, _loss: Loss, _store: &MessageStore, _version: GroupVersion) -> Vec<Change> {
         Vec::new()

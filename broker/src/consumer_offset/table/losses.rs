@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use store::MessageStore;
+use store::{MessageStore, StoreError};
 
 use super::{OffsetChange, OffsetTable};
 use crate::log::{GroupVersion, Loss};
@@ -18,6 +18,8 @@ use crate::state::Change;
 const VERIFIED_MAX: usize = 1_000_000;
 /// The most losses that are kept apart, besides the latest.
 const EARLIER_MAX: usize = 3;
+/// The position of a loss that has left no message: 0 stands for no loss.
+const EMPTY_LOG: u64 = 1;
 
 /// A change of the losses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +43,7 @@ impl From<LossChange> for Change {
 /// The time from one loss whose offsets are assigned again to the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Epoch {
-    /// Where the log ended; 1 for an empty log, and 0 for no loss.
+    /// Where the log ended; 0 for no loss.
     restored_at: u64,
     /// Consumer → topic → queues.
     verified: BTreeMap<String, BTreeMap<String, BTreeSet<u32>>>,
@@ -152,14 +154,23 @@ impl Losses {
     }
 }
 
+/// The end that a queue had at a loss.
+pub(super) fn end_at_loss(
+    store: &MessageStore,
+    topic: &str,
+    queue: u32,
+    position: u64,
+) -> Result<u64, StoreError> {
+    store.queue_end_at(topic, queue, if position == EMPTY_LOG { 0 } else { position })
+}
+
 impl OffsetTable {
     /// The change for a loss that has left the log as the store has it.
     pub(crate) fn entries_lost(loss: Loss, store: &MessageStore, version: GroupVersion) -> Change {
         let position = store.applied();
         // An earlier release ends at a gap.
         if loss == Loss::Restore || version < GroupVersion::V2 {
-            // 0 stands for no loss. No message begins at 1.
-            return LossChange::Restore { position: position.max(1) }.into();
+            return LossChange::Restore { position: position.max(EMPTY_LOG) }.into();
         }
         store.continue_after_power_cut(position);
         LossChange::PowerCut { position }.into()
@@ -174,6 +185,13 @@ impl OffsetTable {
     pub(crate) fn restored_at(&self, store: &MessageStore) -> Option<u64> {
         let position = self.losses.restored_at.load(Ordering::Acquire);
         (position > 0 && position >= store.commit_log_min()).then_some(position)
+    }
+
+    /// The offset of a queue's first message after the earliest such loss; 0 if the queue cannot be read.
+    pub(crate) fn first_since_restore(&self, store: &MessageStore, topic: &str, queue: u32) -> Option<u64> {
+        self.restored_at(store)?;
+        let position = self.losses.first_missed(None, topic, queue, store.commit_log_min())?;
+        Some(end_at_loss(store, topic, queue, position).unwrap_or(0))
     }
 
     pub(super) fn apply_loss(&self, change: LossChange) {

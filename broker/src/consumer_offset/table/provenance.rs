@@ -11,6 +11,7 @@ use std::sync::{Arc, Weak};
 use protocol::body::MessageModel;
 use store::{MessageStore, StoreError};
 
+use super::losses::end_at_loss;
 use super::{LossChange, OffsetTable, QueueName};
 use crate::request::{Caller, ClientChannel, signed};
 use crate::state::Change;
@@ -117,7 +118,7 @@ impl OffsetTable {
         if is_reader && owner.is_none() {
             return Ok(Provenance::Trusted);
         }
-        let end = if position == 1 { 0 } else { signed(store.queue_end_at(topic, queue, position)?) };
+        let end = signed(end_at_loss(store, topic, queue, position)?);
         // A stored offset beyond that end was reached in the present log, by pops or by a tool.
         let stored = stored.unwrap_or(end);
         let is_present = is_reader || is_resumed || offset <= end.max(stored);

@@ -9,6 +9,7 @@ use protocol::{RemotingCommand, RequestCode};
 use store::MessageStore;
 
 use super::{Consumer, OffsetTable, QueueName};
+use crate::request::signed;
 
 /// Stands for "no offset" in the file.
 const NO_OFFSET: i64 = -1;
@@ -77,6 +78,14 @@ impl OffsetTable {
         self.get(group, topic, queue).is_none().then_some(0)
     }
 
+    /// Whether a consumer has committed an offset at this slave that its store has yet to assign.
+    pub(crate) fn has_slave_commit_beyond(&self, store: &MessageStore) -> bool {
+        let is_beyond = |(group, topic, queue): &QueueName| {
+            self.get(group, topic, *queue) > Some(signed(store.next_offset(topic, *queue)))
+        };
+        self.at_slave.lock().keys().any(is_beyond)
+    }
+
     /// Called on a master: it may have been a slave before.
     pub(crate) fn forget_slave_commits(&self) {
         self.retain_slave_commits(|_, _| false);
@@ -91,7 +100,7 @@ impl OffsetTable {
         let mut requests = Vec::new();
         self.retain_slave_commits(|name @ (group, topic, queue), commit| {
             let known = at_master(name).unwrap_or(NO_OFFSET);
-            let was_deleted = known == NO_OFFSET && commit.base != NO_OFFSET;
+            let was_deleted = known == NO_OFFSET && commit.base > 0;
             let of_earlier_run =
                 || self.get(group, topic, *queue).filter(|_| known == commit.base && known > 0);
             let counting =

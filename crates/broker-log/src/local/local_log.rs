@@ -109,6 +109,12 @@ impl LocalLog {
         let mut changes = log.owner.founding_changes(stamp);
         // A slave's offsets are those of its master, whose log may well be ahead.
         if log.is_leader() {
+            if log.owner.has_lagged(&log.store) {
+                tracing::warn!(
+                    "this slave lacked messages of its master; consumers that have read them will be moved back"
+                );
+                changes.append(&mut log.owner.entries_lost(Loss::Restore, &log.store, log.group_version()));
+            }
             changes.append(&mut log.owner.corrections(&log.store));
         }
         match log.files.change_now(&changes, &log.effects()) {

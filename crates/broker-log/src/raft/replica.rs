@@ -299,9 +299,12 @@ fn inherit(
     if end > 0 {
         StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
         owner.store_opened(&classic, StoreOrigin::Classic)?;
-        if is_copy(&**disk, &config.root_dir()) {
-            tracing::warn!("the store is a copy; consumers that have read past its end will be moved back");
-            let changes = owner.entries_lost(Loss::Restore, &classic, GroupVersion::V1);
+        if is_copy(&**disk, &config.root_dir()) || classic.has_pending_gaps() || owner.has_lagged(&classic) {
+            tracing::warn!(
+                "consumers may have read past the end of this store; those that have will be moved back"
+            );
+            let loss = owner.entries_lost(Loss::Restore, &classic, GroupVersion::V1);
+            let changes = [loss, owner.corrections(&classic)].concat();
             tables.apply(&changes).map_err(|error| OperationError::Raft(error.to_string()))?;
         }
     }

@@ -29,6 +29,16 @@ impl MessageStore {
         self.state.queues.power_cut_at.store(position, Ordering::Relaxed);
     }
 
+    /// The offset that a queue's next message gets: beyond its end if it continues after lost messages. Call it before any append.
+    pub fn next_offset(&self, topic: &str, queue_id: u32) -> u64 {
+        self.find_queue(topic, queue_id).map_or(0, |queue| queue.next_offset())
+    }
+
+    /// Whether that holds for any queue of a classic store. A group that is founded on the store leaves no such gaps.
+    pub fn has_pending_gaps(&self) -> bool {
+        !self.state.queues.all(|queue| queue.is_lost(queue.max_offset() + 1)).is_empty()
+    }
+
     /// The end that a queue had when the log ended at `position`.
     pub fn queue_end_at(&self, topic: &str, queue_id: u32, position: u64) -> Result<u64, StoreError> {
         self.find_queue(topic, queue_id).map_or(Ok(0), |queue| queue.first_at(position))
