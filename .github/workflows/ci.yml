@@ -1,0 +1,44 @@
+name: CI
+
+on:
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  checks:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      # Debian as root, where .ci/run installs its own tools. The version is that of rust-toolchain.toml.
+      image: rust:1.95-bookworm
+      # The fault tests make network namespaces and mount file systems.
+      options: --privileged --init
+      volumes:
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
+    steps:
+      # Brokers delete messages when their disk is 75 % full, and the runner's nearly is.
+      - name: Free disk space
+        run: find /unused -mindepth 2 -delete
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # ESLint needs a newer one than Debian's.
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - name: Install what .ci/run takes for granted
+        run: |
+          apt-get update -q
+          apt-get install -qy --no-install-recommends openjdk-17-jdk-headless python3-venv systemd
+      - run: .ci/run
