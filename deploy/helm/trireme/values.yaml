@@ -37,20 +37,42 @@ broker:
   resources:
     requests: { cpu: 500m, memory: 1Gi }
   # Replicas of a group are spread over what this label tells apart. With DoNotSchedule a replica rather waits than shares a zone.
+  # Name servers are spread by the same label, and never wait.
   zoneLabel: topology.kubernetes.io/zone
   whenZonesAreMissing: ScheduleAnyway
   nodeSelector: {}
   tolerations: []
+  # 0: what the longest stop takes with handOverWaitTimeSeconds and shutdownWaitTimeSeconds of `config`, 150 s by default. Give it if
+  # you raise those in `configSecret` or with updateBrokerConfig.
+  terminationGracePeriodSeconds: 0
 
 # The Service RELEASE-grpc, for RocketMQ's 5.x clients.
 grpc:
   # LoadBalancer or NodePort serve clients outside of Kubernetes. Turn on users first: SECURITY.md.
   serviceType: ClusterIP
+  # With NodePort or LoadBalancer: the port on every node. 0: Kubernetes picks one.
+  nodePort: 0
+  # With NodePort or LoadBalancer: Local keeps the clients' addresses, and only nodes with a ready broker answer.
+  externalTrafficPolicy: ""
+  # With LoadBalancer: the networks that may connect, for instance [10.0.0.0/8].
+  loadBalancerSourceRanges: []
   # If these turn on the load balancer's PROXY protocol, list its addresses in broker.config.proxyProtocolTrustedPeers.
   annotations: {}
   # Startup and liveness probes of brokers call grpc.health.v1, unless broker.configSecret or broker.config may require TLS or move
   # the port. false: they only connect, which an image without that service needs.
   probes: true
+
+# Brokers, name servers and the console serve metrics, behind the Services RELEASE-COMPONENT-metrics. They ask for no user.
+metrics:
+  enabled: false
+  # For the Prometheus Operator, which must be installed. It turns the metrics on as well.
+  serviceMonitor:
+    enabled: false
+    # The labels by which your Prometheus selects monitors, for instance release: kube-prometheus-stack.
+    labels: {}
+    # More fields of the monitor's endpoint. Servers with tls.server.mode=enforcing need `scheme: https` and a `tlsConfig`.
+    endpoint:
+      interval: 15s
 
 console:
   enabled: true

@@ -61,3 +61,26 @@ accepts plain text. */ -}}
 - {{ printf "--set=%s=%v" $key $value | quote }}
 {{- end }}
 {{- end }}
+
+{{- /* Seconds that cover a broker's longest stop. A leader hands over and forwards for clients that have not noticed; then each of
+its three ports for clients waits for open requests; then the store is closed. A stop that is done earlier does not wait. */ -}}
+{{- define "trireme.gracePeriod" -}}
+{{- $config := .Values.broker.config | default dict }}
+{{- $stop := add (dig "handOverWaitTimeSeconds" 35 $config) (mul 3 (dig "shutdownWaitTimeSeconds" 30 $config)) 25 }}
+{{- .Values.broker.terminationGracePeriodSeconds | default $stop | int64 }}
+{{- end }}
+
+{{- /* The metrics port of a component (broker, namesrv or console), or nothing if metrics are off. */ -}}
+{{- define "trireme.metricsPort" -}}
+{{- $metrics := .root.Values.metrics | default dict }}
+{{- if or $metrics.enabled ($metrics.serviceMonitor).enabled }}
+{{- $config := get (dict "broker" .root.Values.broker.config "namesrv" .root.Values.nameServer.config) .component | default dict }}
+{{- dig "metricsPromExporterPort" (eq .component "console" | ternary 5560 5557) $config | int64 }}
+{{- end }}
+{{- end }}
+
+{{- /* The arguments that open this metrics port. They override a configuration file, so that the Service always has the right port. */ -}}
+{{- define "trireme.metricsSettings" -}}
+- --set=metricsExporterType=PROM
+- --set=metricsPromExporterPort={{ . }}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- $metricsPort := include "trireme.metricsPort" (dict "root" . "component" "broker") }}
 {{- range $group := until (int .Values.groups) }}
 {{- with $ }}
 {{- $name := printf "%s-broker-%d" (include "trireme.name" .) $group }}
@@ -52,8 +53,7 @@ spec:
       imagePullSecrets: {{ toYaml . | nindent 8 }}
       {{- end }}
       automountServiceAccountToken: false
-      # A leader that is drained gives the lead away first, and goes on forwarding for up to 35 s for clients that have not noticed.
-      terminationGracePeriodSeconds: 50
+      terminationGracePeriodSeconds: {{ include "trireme.gracePeriod" . }}
       securityContext: {{ include "trireme.podSecurity" . | nindent 8 }}
       {{- with .Values.broker.nodeSelector }}
       nodeSelector: {{ toYaml . | nindent 8 }}
@@ -99,10 +99,16 @@ spec:
             - --set=dLegerSelfId=n$(POD_INDEX)
             - --set=dLegerPeers=n0-{{ $name }}-0.{{ $domain }}:40911;n1-{{ $name }}-1.{{ $domain }}:40911;n2-{{ $name }}-2.{{ $domain }}:40911
             {{- include "trireme.settings" .Values.broker.config | nindent 12 }}
+            {{- with $metricsPort }}
+            {{- include "trireme.metricsSettings" . | nindent 12 }}
+            {{- end }}
           ports:
             - { name: remoting, containerPort: 10911 }
             - { name: grpc, containerPort: 8081 }
             - { name: raft, containerPort: 40911 }
+            {{- with $metricsPort }}
+            - { name: metrics, containerPort: {{ . }} }
+            {{- end }}
           # Reading a large store again after a crash takes a while, and gRPC is served only afterwards: six hours are allowed.
           startupProbe:
             {{ include "trireme.brokerProbe" . }}

@@ -1,5 +1,6 @@
 {{- if .Values.console.enabled }}
 {{- $name := printf "%s-console" (include "trireme.name" .) }}
+{{- $metricsPort := include "trireme.metricsPort" (dict "root" . "component" "console") }}
 {{- $hosts := append .Values.console.hostNames $name }}
 {{- if .Values.console.ingress.host }}{{ $hosts = append $hosts .Values.console.ingress.host }}{{ end }}
 {{- $secret := .Values.console.usersSecret }}
@@ -74,8 +75,14 @@ spec:
             {{- end }}
             - --set=readOnly={{ .Values.console.readOnly }}
             - --set=hostNames={{ join ";" $hosts }}
+            {{- with $metricsPort }}
+            {{- include "trireme.metricsSettings" . | nindent 12 }}
+            {{- end }}
           ports:
             - { name: http, containerPort: 8088 }
+            {{- with $metricsPort }}
+            - { name: metrics, containerPort: {{ . }} }
+            {{- end }}
           readinessProbe:
             exec:
               command:

@@ -1,4 +1,5 @@
 {{- $name := printf "%s-namesrv" (include "trireme.name" .) }}
+{{- $metricsPort := include "trireme.metricsPort" (dict "root" . "component" "namesrv") }}
 {{- /* The volumes of a StatefulSet cannot be changed: one that was installed without any goes on without. */ -}}
 {{- $known := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $hasVolume := or (not $known) (dig "spec" "volumeClaimTemplates" "" $known) }}
@@ -33,7 +34,7 @@ spec:
   # Brokers register every 30 s: the next name server goes only when this one knows them again.
   minReadySeconds: 35
   selector:
-    matchLabels:
+    matchLabels: &labels
       app.kubernetes.io/instance: {{ .Release.Name }}
       app.kubernetes.io/component: namesrv
   template:
@@ -47,27 +48,38 @@ spec:
       {{- end }}
       automountServiceAccountToken: false
       securityContext: {{ include "trireme.podSecurity" . | nindent 8 }}
+      # Not a second spread constraint: the scheduler ignores both on nodes without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector: { matchLabels: *labels }
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
+          topologyKey: {{ .Values.broker.zoneLabel }}
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/instance: {{ .Release.Name }}
-              app.kubernetes.io/component: namesrv
+          labelSelector: { matchLabels: *labels }
       containers:
         - name: namesrv
           image: {{ include "trireme.image" (dict "root" . "program" "namesrv") }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- if or .Values.nameServer.config .Values.nameServer.configSecret }}
+          {{- if or .Values.nameServer.config .Values.nameServer.configSecret $metricsPort }}
           args:
             {{- if .Values.nameServer.configSecret }}
             - --configFile=/etc/trireme/namesrv.conf
             {{- end }}
             {{- include "trireme.settings" .Values.nameServer.config | nindent 12 }}
+            {{- with $metricsPort }}
+            {{- include "trireme.metricsSettings" . | nindent 12 }}
+            {{- end }}
           {{- end }}
           ports:
             - { name: remoting, containerPort: 9876 }
+            {{- with $metricsPort }}
+            - { name: metrics, containerPort: {{ . }} }
+            {{- end }}
           readinessProbe:
             tcpSocket: { port: remoting }
             periodSeconds: 5
