@@ -1,0 +1,56 @@
+// Sends each line of the standard input to the topic Greetings.
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/apache/rocketmq-client-go/v2"
+	"github.com/apache/rocketmq-client-go/v2/primitive"
+	"github.com/apache/rocketmq-client-go/v2/producer"
+	"github.com/apache/rocketmq-client-go/v2/rlog"
+)
+
+func main() {
+	rlog.SetLogLevel("error")
+	nameServers := strings.Split(cmp.Or(os.Getenv("NAMESRV_ADDR"), "127.0.0.1:9876"), ";")
+	p, err := rocketmq.NewProducer(producer.WithNameServer(nameServers), producer.WithGroupName("go-writers"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := p.Start(); err != nil {
+		log.Fatal(err)
+	}
+	defer p.Shutdown()
+
+	lines := bufio.NewScanner(os.Stdin)
+	for lines.Scan() {
+		if err := send(p, primitive.NewMessage("Greetings", []byte(lines.Text()))); err != nil {
+			log.Fatal(err)
+		}
+	}
+	if err := lines.Err(); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// send retries for a minute: the client learns of a new leader only every 30 s.
+func send(p rocketmq.Producer, message *primitive.Message) error {
+	for attempt := 1; ; attempt++ {
+		result, err := p.SendSync(context.Background(), message)
+		if err == nil && result.Status != primitive.SendOK {
+			err = fmt.Errorf("the broker did not confirm the message: %v", result)
+		}
+		if err == nil || attempt == 60 {
+			return err
+		}
+		log.Print(err)
+		time.Sleep(time.Second)
+	}
+}

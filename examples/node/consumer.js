@@ -1,0 +1,17 @@
+// Prints the messages of the topic Greetings until it is interrupted.
+import { ConsumeResult, PushConsumer } from 'rocketmq-client-nodejs';
+
+const consumer = new PushConsumer({
+  // This client takes one address. In production, use that of a load balancer.
+  endpoints: process.env.ENDPOINTS ?? '127.0.0.1:8081',
+  namespace: '',
+  consumerGroup: 'node-readers',
+  subscriptions: new Map([['Greetings', '*']]),
+  messageListener: {
+    async consume(message) {
+      console.log(message.body.toString());
+      return ConsumeResult.SUCCESS;
+    },
+  },
+});
+await consumer.startup();

@@ -1,0 +1,26 @@
+//! Prints the messages of the topic Greetings until it is interrupted.
+#![allow(clippy::print_stdout, reason = "printing is what this program is for")]
+
+use client::{Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, PushConsumer};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let name_servers = std::env::var("NAMESRV_ADDR").unwrap_or_else(|_| "127.0.0.1:9876".to_owned());
+    let client = Client::start(ClientConfig::new(&name_servers))?;
+    let config = ConsumerConfig {
+        from_where: ConsumeFromWhere::ConsumeFromFirstOffset,
+        ..ConsumerConfig::new("rust-readers").subscribe("Greetings", "*")
+    };
+    let consumer = PushConsumer::start_concurrent(&client, config, |messages| async move {
+        for message in messages.iter() {
+            println!("{}", String::from_utf8_lossy(&message.body));
+        }
+        ConsumeOutcome::Success
+    })
+    .await?;
+
+    tokio::signal::ctrl_c().await?;
+    consumer.stop().await;
+    client.stop().await;
+    Ok(())
+}

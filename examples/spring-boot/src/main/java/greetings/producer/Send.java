@@ -1,0 +1,29 @@
+// Sends each line of the standard input to the topic Greetings.
+package greetings.producer;
+
+import java.util.Scanner;
+import org.apache.rocketmq.spring.core.RocketMQTemplate;
+import org.springframework.boot.CommandLineRunner;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.context.annotation.Bean;
+import org.springframework.retry.support.RetryTemplate;
+
+@SpringBootApplication
+public class Send {
+    public static void main(String[] args) {
+        SpringApplication.run(Send.class, args).close();
+    }
+
+    @Bean
+    CommandLineRunner sendLines(RocketMQTemplate rocketMQ) {
+        // The client learns of a new leader only every 30 s.
+        var retry = RetryTemplate.builder().maxAttempts(60).fixedBackoff(1000).build();
+        return args -> {
+            for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
+                var line = lines.nextLine();
+                retry.execute(context -> rocketMQ.syncSend("Greetings", line));
+            }
+        };
+    }
+}
