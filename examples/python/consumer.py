@@ -20,5 +20,7 @@ try:
         except Exception as error:  # noqa: BLE001 (the client's errors and gRPC's share no base class)
             print(error, file=sys.stderr)
             time.sleep(1)
+except KeyboardInterrupt:
+    pass
 finally:
     consumer.shutdown()
