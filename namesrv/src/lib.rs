@@ -7,6 +7,7 @@
 mod address_server;
 mod command;
 mod config;
+mod departures;
 mod error;
 mod guard;
 mod kv_config;

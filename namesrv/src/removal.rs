@@ -15,6 +15,8 @@ use crate::route_table::{BrokerAddress, MinIdChange, RouteTable};
 pub struct Removal {
     /// The processes that left.
     pub gone: Vec<BrokerAddress>,
+    /// The broker name of each.
+    pub broker_names: Vec<String>,
     /// Their connections.
     pub connections: Vec<u64>,
     /// Broker names whose smallest id is gone.
@@ -56,6 +58,7 @@ impl RouteTable {
             }
             removal.min_id_changes.extend(self.remove_address(&live.broker_name, &broker));
             removal.gone.push(broker);
+            removal.broker_names.push(live.broker_name);
         }
         removal.connections.sort_unstable();
         removal.connections.dedup();

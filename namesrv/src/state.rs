@@ -17,6 +17,7 @@ use runtime::{Pool, PoolLimits, Runtime};
 use tokio::sync::mpsc;
 
 use crate::config::Config;
+use crate::departures::{Departure, Departures};
 use crate::error::NamesrvError;
 use crate::guard::Guard;
 use crate::kv_config::{self, KvConfig};
@@ -43,6 +44,7 @@ pub(crate) struct State {
     pub(crate) table: RwLock<RouteTable>,
     pub(crate) cache: Mutex<RouteCache>,
     pub(crate) lost: Mutex<LostBrokers>,
+    pub(crate) departures: Mutex<Departures>,
     pub(crate) kv: RwLock<KvConfig>,
     /// The one thread that writes the name server's two small files, so that no socket waits for a disk.
     pub(crate) file_jobs: Pool,
@@ -69,6 +71,7 @@ impl State {
             table: RwLock::new(RouteTable::new(config.route_rules())),
             cache: Mutex::default(),
             lost: Mutex::default(),
+            departures: Mutex::default(),
             kv: RwLock::new(kv),
             file_jobs: Pool::start(runtime, "namesrv-files", FILE_JOBS).map_err(NamesrvError::Thread)?,
             disk,
@@ -98,7 +101,7 @@ impl State {
             return;
         }
         let removal = self.table.write().connection_closed(connection.id());
-        self.after_removal(&removal, "its connection closed");
+        self.after_removal(&removal, Departure::ConnectionClosed);
     }
 
     /// Removes brokers that were silent for too long and closes their connections.
@@ -109,12 +112,14 @@ impl State {
             removal.connections.iter().filter_map(|id| registered.get(id).cloned()).collect()
         };
         silent.iter().for_each(|connection| connection.close());
-        self.after_removal(&removal, "it was silent for too long");
+        self.after_removal(&removal, Departure::Silent);
     }
 
-    /// Logs which brokers left, and notifies the other members.
-    pub(crate) fn after_removal(&self, removal: &Removal, why: &str) {
-        for broker in &removal.gone {
+    /// Logs and remembers which brokers left, and notifies the other members.
+    pub(crate) fn after_removal(&self, removal: &Removal, how: Departure) {
+        let why = how.text();
+        for (broker, name) in removal.gone.iter().zip(&removal.broker_names) {
+            self.departures.lock().add(name, &broker.address, how, self.runtime.now());
             tracing::info!(cluster = broker.cluster, address = broker.address, "broker unregistered: {why}");
         }
         for (name, address) in &removal.lost {

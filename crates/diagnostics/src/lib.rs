@@ -31,6 +31,8 @@ facts! {
         certificates: Vec<Certificate>,
         /// Recent requests that failed authentication or authorization.
         refusals: Vec<Refusal>,
+        /// The user as which it signs its requests to other servers.
+        inner_user: Option<String>,
         /// The producer groups that it can send transaction checks to.
         producer_groups: BTreeSet<String>,
         /// The connected consumers, by group.
@@ -267,6 +269,16 @@ facts! {
         ago_ms: i64,
     }
 
+    /// How one broker process has left a name server in the last hour.
+    Departed {
+        /// Its broker name.
+        broker: String,
+        /// The time since it unregistered, as it does at a planned stop; `None` if it last left in another way.
+        unregistered_ago_ms: Option<i64>,
+        /// The time since each of its latest dropouts: its connection closed, or it fell silent.
+        dropouts_ago_ms: Vec<i64>,
+    }
+
     /// The open transactions of one producer group in one topic.
     OpenTransactions {
         /// The producer group; the topic for gRPC producers.
@@ -282,6 +294,9 @@ facts! {
 
 /// A field of GET_BROKER_CLUSTER_INFO. If the request has it, the response has it too: each [`LostBroker`] by its name, as JSON.
 pub const LOST_BROKERS: &str = "lostBrokers";
+
+/// A field of the same response: each [`Departed`] by its address, as JSON.
+pub const DEPARTED_BROKERS: &str = "departedBrokers";
 
 /// The prefix of a filter that is an SQL92 expression.
 pub const SQL_PREFIX: &str = "SQL92: ";

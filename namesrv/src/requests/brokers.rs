@@ -17,6 +17,7 @@ use protocol::topic::MESSAGE_TYPE;
 use protocol::{RemotingCommand, Text, own_fields};
 
 use super::{Answer, Request, success};
+use crate::departures::Departure;
 use crate::error::Refusal;
 use crate::kv_config::ORDER_TOPIC_CONFIG;
 use crate::registration::{Master, Registered, Registration};
@@ -146,7 +147,7 @@ fn registration(
 pub(super) fn unregister(state: &State, command: &RemotingCommand) -> Answer {
     let header: UnRegisterBrokerRequestHeader = command.header()?;
     let removal = state.table.write().unregister(&broker(&header.cluster_name, &header.broker_addr));
-    state.after_removal(&removal, "it unregistered");
+    state.after_removal(&removal, Departure::Unregistered);
     Ok(success())
 }
 

@@ -1,6 +1,6 @@
 //! Requests of clients and tools: routes, the cluster, lists of topics.
 
-use diagnostics::LOST_BROKERS;
+use diagnostics::{DEPARTED_BROKERS, LOST_BROKERS};
 use protocol::body::{STANDARD_JSON_VERSION, TopicList, TopicRouteData};
 use protocol::header::{GetRouteInfoRequestHeader, GetTopicsByClusterRequestHeader};
 use protocol::json::{Dialect, Json};
@@ -84,8 +84,10 @@ pub(super) fn cluster_info(state: &State, command: &RemotingCommand) -> Answer {
     if !command.ext_fields.contains(LOST_BROKERS) {
         return Ok(response);
     }
-    let lost = serde_json::to_string(&state.lost.lock().recent(state.runtime.now()));
-    Ok(response.with_ext(LOST_BROKERS, &lost.expect("the keys are texts")))
+    let now = state.runtime.now();
+    let lost = serde_json::to_string(&state.lost.lock().recent(now)).expect("the keys are texts");
+    let departed = serde_json::to_string(&state.departures.lock().recent(now)).expect("the keys are texts");
+    Ok(response.with_ext(LOST_BROKERS, &lost).with_ext(DEPARTED_BROKERS, &departed))
 }
 
 pub(super) fn all_topics(state: &State) -> Answer {

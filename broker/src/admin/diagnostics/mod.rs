@@ -40,6 +40,7 @@ fn respond(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
         failing_name_servers: failing.collect(),
         certificates: machine::certificates(parts, now_ms),
         refusals: history.refusals(now_ms),
+        inner_user: parts.config.get().auth.inner_user().map(|user| user.username),
         producer_groups: parts.questions.reachable_groups().into_iter().collect(),
         consumers: consumers(parts, now_ms),
         messages: parts.log.is_leader().then(|| messages(parts)),

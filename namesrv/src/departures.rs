@@ -1,0 +1,109 @@
+//! How broker processes have recently left the route table, for `mqadmin doctor`: a process that crashed cannot tell. Pure.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use diagnostics::Departed;
+
+/// The most addresses that are kept.
+const ADDRESSES_MAX: usize = 256;
+/// The most dropouts that are kept of each.
+const DROPOUTS_MAX: usize = 20;
+/// How long a departure is reported. No planned stop takes longer: this is the limit of `handOverWaitTimeSeconds`.
+const KEPT_FOR: Duration = Duration::from_secs(3600);
+
+/// How a process left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    Unregistered,
+    ConnectionClosed,
+    Silent,
+}
+
+impl Departure {
+    /// The reason, for the log.
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::Unregistered => "it unregistered",
+            Self::ConnectionClosed => "its connection closed",
+            Self::Silent => "it was silent for too long",
+        }
+    }
+}
+
+/// The departures, by address.
+#[derive(Debug, Default)]
+pub(crate) struct Departures(BTreeMap<String, History>);
+
+#[derive(Debug)]
+struct History {
+    broker: String,
+    last: (Departure, Instant),
+    /// When it left without unregistering, the latest first.
+    dropouts: VecDeque<Instant>,
+}
+
+impl Departures {
+    pub(crate) fn add(&mut self, broker: &str, address: &str, how: Departure, now: Instant) {
+        let mut dropouts = self.0.remove(address).map(|known| known.dropouts).unwrap_or_default();
+        if how != Departure::Unregistered {
+            dropouts.push_front(now);
+            dropouts.truncate(DROPOUTS_MAX);
+        }
+        if self.0.len() == ADDRESSES_MAX {
+            let oldest = self.0.iter().min_by_key(|(_, known)| known.last.1).map(|(key, _)| key.clone());
+            self.0.remove(&oldest.unwrap_or_default());
+        }
+        self.0.insert(address.to_owned(), History { broker: broker.to_owned(), last: (how, now), dropouts });
+    }
+
+    /// The addresses that have left within the last hour.
+    pub(crate) fn recent(&self, now: Instant) -> BTreeMap<&str, Departed> {
+        let ago_ms = |at: &Instant| {
+            let ago = now.saturating_duration_since(*at);
+            (ago < KEPT_FOR).then_some(ago.as_millis() as i64)
+        };
+        let recent = self.0.iter().filter_map(|(address, History { broker, last: (how, at), dropouts })| {
+            let departed = Departed {
+                broker: broker.clone(),
+                unregistered_ago_ms: (*how == Departure::Unregistered).then_some(ago_ms(at)?),
+                dropouts_ago_ms: dropouts.iter().filter_map(ago_ms).collect(),
+            };
+            Some((address.as_str(), departed))
+        });
+        recent.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unregistration_is_no_dropout_and_counts_until_the_next_one() {
+        let (mut departures, begin) = (Departures::default(), Instant::now());
+        let mut leave = |how, second| {
+            let now = begin + Duration::from_secs(second);
+            departures.add("a", "h:1", how, now);
+            let departed = departures.recent(now).remove("h:1").unwrap();
+            (departed.unregistered_ago_ms, departed.dropouts_ago_ms)
+        };
+        assert_eq!(leave(Departure::ConnectionClosed, 0), (None, vec![0]));
+        assert_eq!(leave(Departure::Unregistered, 1), (Some(0), vec![1_000]));
+        assert_eq!(leave(Departure::Silent, 3), (None, vec![0, 3_000]));
+        assert!(departures.recent(begin + KEPT_FOR * 2).is_empty());
+    }
+
+    #[test]
+    fn the_latest_addresses_and_dropouts_are_kept_up_to_their_limits() {
+        let (mut departures, mut now) = (Departures::default(), Instant::now());
+        for port in 0..ADDRESSES_MAX * 2 {
+            now += Duration::from_millis(1);
+            departures.add("a", "often:1", Departure::ConnectionClosed, now);
+            departures.add("b", &format!("once:{port}"), Departure::ConnectionClosed, now);
+        }
+        let recent = departures.recent(now);
+        assert_eq!((recent.len(), recent["often:1"].dropouts_ago_ms.len()), (ADDRESSES_MAX, DROPOUTS_MAX));
+        assert!(!recent.contains_key("once:0"));
+    }
+}
