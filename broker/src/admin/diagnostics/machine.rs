@@ -62,11 +62,14 @@ fn raft_conditions(status: &RaftStatusBody, history: &mut MachineHistory) -> Vec
     if status.leader.is_empty() || (status.leader == status.node && !status.ready) {
         conditions.push(Condition::Leaderless);
     }
-    for peer in status.peers.iter().filter(|peer| peer.node != status.node) {
-        match peer.alive.as_str() {
-            "no" => conditions.push(Condition::Down(peer.node.clone())),
-            "yes" if peer.matched < last_before => conditions.push(Condition::Behind(peer.node.clone())),
-            _ => {}
+    // Only a leader knows the progress of the others.
+    for peer in status.peers.iter().filter(|peer| status.leader == status.node && peer.node != status.node) {
+        if peer.alive == "no" {
+            conditions.push(Condition::Down(peer.node.clone()));
+        }
+        // Behind a slow link a member is silent for seconds between its responses. Its lag lasts through these silences.
+        if peer.matched < last_before {
+            conditions.push(Condition::Behind(peer.node.clone()));
         }
     }
     conditions
@@ -161,4 +164,27 @@ fn expiry(parts: &BrokerParts, path: &str, key_path: &str, password: &str) -> Re
 
 fn ms(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::body::RaftPeerStatus;
+
+    use super::*;
+
+    /// The conditions that n0 sees of n1, which lacks entries.
+    fn conditions(leader: &str, alive: &str) -> Vec<Condition> {
+        let peer =
+            RaftPeerStatus { node: "n1".to_owned(), alive: alive.to_owned(), ..RaftPeerStatus::default() };
+        let (node, leader, peers) = ("n0".to_owned(), leader.to_owned(), vec![peer]);
+        let status = RaftStatusBody { node, leader, peers, ready: true, ..RaftStatusBody::default() };
+        raft_conditions(&status, &mut MachineHistory { last_index: 9, ..MachineHistory::default() })
+    }
+
+    #[test]
+    fn a_member_stays_behind_while_it_is_silent_and_a_follower_takes_no_leader_for_behind() {
+        assert_eq!(conditions("n0", "yes"), [Condition::Behind("n1".to_owned())]);
+        assert!(conditions("n0", "no").contains(&Condition::Behind("n1".to_owned())));
+        assert_eq!(conditions("n1", "yes"), []);
+    }
 }
