@@ -8,7 +8,6 @@ use protocol::message::MessageView;
 use protocol::{RequestCode, topic};
 use serde_json::{Value, json};
 
-use crate::client::ConsumerGroup;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Answer, Request, Row, Run, success, unsigned};
@@ -38,10 +37,9 @@ fn transaction(parts: &BrokerParts, offset: u64) -> Value {
 fn of_group(parts: &BrokerParts, queue: (&str, &str, u32), offset: u64) -> Result<Value, BrokerError> {
     let (group, topic, id) = queue;
     let now_ms = parts.runtime.unix_ms();
-    let (clients, last, last_of_retries) = {
+    let (last, last_of_retries) = {
         let registry = parts.clients.read();
         (
-            registry.consumer_group(group).map(ConsumerGroup::client_ids).unwrap_or_default(),
             registry.last_subscription(group, topic),
             registry.last_subscription(group, &topic::retry_topic(group)),
         )
@@ -52,7 +50,7 @@ fn of_group(parts: &BrokerParts, queue: (&str, &str, u32), offset: u64) -> Resul
 
     let committed = parts.offsets.get(group, topic, id).map(unsigned);
     let is_reset = parts.offsets.waiting_reset(group, topic, id).is_some();
-    let popped = parts.pop.state_of(queue, offset, committed, clients).filter(|_| !is_reset);
+    let popped = parts.pop.state_of(queue, offset, committed, &parts.clients).filter(|_| !is_reset);
     let record = parts.store.message_in_queue(topic, id, offset)?;
     let message = record.as_deref().map(MessageView::parse).transpose()?;
     let retries_max = parts.groups.get(group).map(|group| i64::from(group.config.retry_max_times));

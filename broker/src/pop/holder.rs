@@ -3,6 +3,8 @@
 use protocol::header::PopMessageRequestHeader;
 use serde::{Deserialize, Serialize};
 
+use crate::client::Clients;
+
 /// A hash of a client's id; 0 if the client did not name itself. All releases must compute the same one, because it is in the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Holder(u64);
@@ -26,6 +28,17 @@ impl Holder {
     /// Whether this stands for a client.
     pub(super) fn is_client(self) -> bool {
         !self.is_unnamed() && self != Self::SUSPENDED
+    }
+
+    /// The id of the connected push consumer that this stands for. Other consumers do not name themselves when they pop. With users
+    /// turned on, a gRPC endpoint puts the user before the id.
+    pub(super) fn client_id(self, clients: &Clients, group: &str) -> Option<String> {
+        let is_named = |name: &str| Self::of(Some(name)) == self;
+        let clients = clients.read();
+        let mut members = clients.consumer_group(group).filter(|_| self.is_client())?.members();
+        let holder = members
+            .find(|one| is_named(&one.client_id) || is_named(&format!("{}/{}", one.user, one.client_id)));
+        holder.map(|client| client.client_id.to_string())
     }
 
     /// The consumer that a pop names.

@@ -46,14 +46,9 @@ impl OpenMessage {
         Self { offset: signed(offset), attempts, failures, held_since_ms, held_by: delivery.held_by }
     }
 
-    /// The id of the connected push consumer that holds the message. Other consumers do not name themselves when they pop.
+    /// The id of the connected push consumer that holds the message.
     pub(crate) fn holder(&self, clients: &Clients, group: &str) -> Option<String> {
-        let is_holder = |name: &str| Holder::of(Some(name)) == self.held_by;
-        let clients = clients.read();
-        let mut members = clients.consumer_group(group).filter(|_| self.held_by.is_client())?.members();
-        let holder = members
-            .find(|one| is_holder(&one.client_id) || is_holder(&format!("{}/{}", one.user, one.client_id)));
-        holder.map(|client| client.client_id.to_string())
+        self.held_by.client_id(clients, group)
     }
 }
 

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use super::deliveries::Delivery;
 use super::feature::PopFeature;
-use super::holder::Holder;
 use super::persisted::{Persisted, QueueName};
 use super::queue::Consumption;
-use crate::client::Wanted;
+use crate::client::{Clients, Wanted};
 
 /// What the POP table knows of a message.
 #[derive(Debug)]
@@ -35,13 +34,13 @@ pub(crate) struct OpenDelivery {
 }
 
 impl PopFeature {
-    /// `None` if the group's consumer offset says everything. `clients` are the ids of the group's members.
+    /// `None` if the group's consumer offset says everything.
     pub(crate) fn state_of(
         &self,
         (group, topic, queue): (&str, &str, u32),
         offset: u64,
         committed: Option<u64>,
-        clients: impl IntoIterator<Item = String>,
+        clients: &Clients,
     ) -> Option<PopState> {
         let find = |open: &mut dyn Iterator<Item = (u64, Delivery)>| {
             open.take_while(|(at, _)| *at <= offset).find(|(at, _)| *at == offset).map(|(_, last)| last)
@@ -66,7 +65,7 @@ impl PopFeature {
             popped_ms: last.popped_ms,
             visible_ms: last.visible_ms,
             is_returned: last.is_back,
-            client: clients.into_iter().find(|id| Holder::of(Some(id)) == last.held_by),
+            client: last.held_by.client_id(clients, group),
         });
         Some(PopState { is_ordered, is_done: delivery.is_none() && offset < next, delivery, filter })
     }
