@@ -12,6 +12,8 @@ use protocol::properties::{self as names, NAME_VALUE_SEPARATOR, PROPERTY_SEPARAT
 use protocol::{Bytes, MessageError, sys_flag};
 use serde::{Deserialize, Serialize};
 
+use crate::messages::{RAW_COMPRESSION, raw_compression};
+
 /// System properties that belong to the application, and so are sent again.
 const RESENT: &[&str] = &[
     names::BORN_HOST,
@@ -110,7 +112,7 @@ impl MessageJson {
         let all = message.properties.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
         let (mut system, user): (BTreeMap<_, _>, _) = all.partition(|(name, _)| is_system(name));
         // The last two describe the queue at the time of a pull.
-        for name in [names::UNIQ_KEY, names::MIN_OFFSET, names::MAX_OFFSET] {
+        for name in [names::UNIQ_KEY, RAW_COMPRESSION, names::MIN_OFFSET, names::MAX_OFFSET] {
             system.remove(name);
         }
         let keys = system.remove(names::KEYS).map(|keys| names::keys(&keys).map(str::to_owned).collect());
@@ -131,7 +133,7 @@ impl MessageJson {
             properties: Some(user),
             system_properties: Some(system),
             compressed: (message.sys_flag & sys_flag::COMPRESSED != 0).then_some(true),
-            raw_compression: None,
+            raw_compression: raw_compression(message),
             body: text.map(str::to_owned),
             body_base64: text.is_none().then(|| BASE64.encode(&message.body)),
         }

@@ -7,17 +7,20 @@ use std::net::SocketAddr;
 
 use protocol::body::ClusterInfo;
 use protocol::header::{QueryMessageRequestHeader, ViewMessageRequestHeader};
-use protocol::message::{MessageExt, decode_each};
+use protocol::message::{MessageExt, MessageView};
 use protocol::message_id::OffsetMessageId;
-use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use protocol::{Bytes, MessageError, RemotingCommand, RequestCode, ResponseCode};
 
 use crate::error::AdminError;
+use crate::message_json;
 use crate::session::{MASTER_ID, Session};
 
 /// Marks a query for a unique key. Source: RocketMQ 5.3.3 `MixAll.UNIQUE_MSG_QUERY_FLAG`.
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 /// Messages that a query for a unique key brings. Source: RocketMQ 5.3.3 `MessageStoreConfig.defaultQueryMaxNum`.
 pub(crate) const SAME_KEY_MAX: i32 = 32;
+/// Marks a message whose body cannot be expanded, and has its compression type. Brokers store no property with this prefix.
+pub(crate) const RAW_COMPRESSION: &str = "__RMQ.TRANSIENT.RAW_COMPRESSION";
 
 /// A message and the broker that has it.
 #[derive(Debug, Clone)]
@@ -74,7 +77,7 @@ pub async fn by_place(
             }
         };
         // Another broker may have another message there, or something that is none.
-        let Ok(message) = MessageExt::decode(&answer.body) else { continue };
+        let Ok(message) = decode(&answer.body) else { continue };
         if message.offset_message_id().eq_ignore_ascii_case(&place.text()) {
             return Ok(Found { broker, address, message });
         }
@@ -155,6 +158,33 @@ pub async fn query_each(
         }
     }
     Ok(())
+}
+
+/// The compression type of a message whose body cannot be expanded. Its body then is the stored bytes, and must not be sent as if it
+/// were the producer's.
+pub fn raw_compression(message: &MessageExt) -> Option<u8> {
+    message.properties.get(RAW_COMPRESSION)?.parse().ok()
+}
+
+/// Decodes the first of these records. Brokers store bodies unchecked, so one that cannot be expanded is no error: it would hide all
+/// messages around it.
+fn decode(records: &Bytes) -> Result<MessageExt, MessageError> {
+    let record = records.slice(..MessageView::parse(records)?.bytes.len());
+    let (mut message, raw_compression) = message_json::decode(&record)?;
+    if let Some(compression) = raw_compression {
+        message.properties.set(RAW_COMPRESSION, compression.to_string());
+    }
+    Ok(message)
+}
+
+/// Decodes the records of a response one by one. Ends after an error.
+pub(crate) fn decode_each(records: &Bytes) -> impl Iterator<Item = Result<MessageExt, MessageError>> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        let message = (at < records.len()).then(|| decode(&records.slice(at..)))?;
+        at = message.as_ref().map_or(records.len(), |message| at + message.store_size);
+        Some(message)
+    })
 }
 
 /// A broker that may have the message.

@@ -7,10 +7,11 @@ use protocol::header::{
     ResetOffsetRequestHeader, SearchOffsetRequestHeader, SearchOffsetResponseHeader,
     UpdateConsumerOffsetRequestHeader,
 };
-use protocol::message::{MessageExt, decode_each};
+use protocol::message::MessageExt;
 use protocol::{Bytes, RemotingCommand, RequestCode, ResponseCode, perm};
 
 use crate::error::AdminError;
+use crate::messages::decode_each;
 use crate::session::Session;
 
 /// The group in whose name tools read. Source: RocketMQ `MixAll.TOOLS_CONSUMER_GROUP`.

@@ -58,6 +58,10 @@ async fn send_again(
     message: &MessageExt,
     out: &mut dyn Output,
 ) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        messages::raw_compression(message).is_none(),
+        "cannot send message {id} again: its compressed body cannot be expanded"
+    );
     let mut copy = Message::new(message.topic.as_str(), message.body.clone());
     copy.flag = message.flag;
     // The copy keeps the unique key, as with RocketMQ's producer, so that a query by this id finds it too.

@@ -11,7 +11,7 @@ use super::copies::{Brokers, about};
 use super::facts::GroupFacts;
 use super::origin::Origin;
 use crate::error::AdminError;
-use crate::messages::Found;
+use crate::messages::{Found, raw_compression};
 use crate::session::Session;
 
 /// How a message gets to its group.
@@ -65,6 +65,9 @@ pub async fn redeliver(session: &Session, found: &Found, group: &str) -> Result<
             }
             outcome => outcome.map(|_| Redelivery::Done),
         };
+    }
+    if raw_compression(&found.message).is_some() {
+        return refused("the message's compressed body cannot be expanded, so no consumer could read a copy");
     }
     let has_read_retries = brokers.groups_of(&retries).await?.contains(group);
     let warning = match reads_retries {
