@@ -346,8 +346,8 @@ fn answering(
         get_today: totals[1].saturating_sub(count("msgGetTotalTodayMorning")),
         disk: text("commitLogDiskRatio").parse().unwrap_or_default(),
         log_end: number("commitLogMaxOffset"),
-        // As its leader last reported.
-        behind: before.map_or(0, |before| before.behind),
+        // As its leader last reported. No leader reports on itself.
+        behind: before.filter(|_| !is_leader).map_or(0, |before| before.behind),
         oldest: number("earliestMessageTimeStamp"),
         on_probation,
         listed_id: place.id,

@@ -143,6 +143,16 @@ fn what_the_leader_says_and_what_the_replica_says_become_one() {
 }
 
 #[test]
+fn a_replica_that_returns_and_leads_again_is_not_behind() {
+    let mut looks = Looks::default();
+    looks.look(Some(listed(&["n1:1", "n0:1"])), vec![("n1:1", raft("n1", true, &[("n0", -1)]))]);
+    looks.look(None, vec![("n1:1", raft("n1", true, &[("n0", -1)])), ("n0:1", raft("n0", false, &[]))]);
+    assert_eq!(looks.view.brokers[0].replicas[0].behind, 50);
+    let both = vec![("n0:1", raft("n0", true, &[("n1", 50)])), ("n1:1", raft("n1", false, &[]))];
+    assert!(looks.look(None, both).replicas.iter().all(|one| one.behind == 0));
+}
+
+#[test]
 fn only_addresses_that_a_name_server_has_listed_are_asked() {
     let mut looks = Looks::default();
     looks.look(Some(listed(&["n0:1"])), vec![("n0:1", raft("n0", true, &[("n1", 50)]))]);
