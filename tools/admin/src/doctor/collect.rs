@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use daemon::Properties;
-use diagnostics::{Diagnostics, LOST_BROKERS, LostBroker};
+use diagnostics::{DEPARTED_BROKERS, Diagnostics, LOST_BROKERS, LostBroker};
 use futures_util::future::join_all;
 use protocol::body::{
     Body, BrokerData, ClusterInfo, KVTable, TopicConfigSerializeWrapper, TopicList, TopicRouteData,
@@ -108,9 +108,11 @@ async fn routes(session: &Session, address: &str) -> Result<Routes, Failure> {
     let queues = join_all(info.cluster_addr_table.keys().map(route)).await;
     let queues = queues.into_iter().flatten().flat_map(|route| route.queue_datas);
     let read_only = queues.filter(|queues| perm::is_readable(queues.perm) && !perm::is_writable(queues.perm));
+    let departed = response.ext_fields.get(DEPARTED_BROKERS);
     Ok(Routes {
         brokers: info.broker_addr_table,
         lost: response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok()),
+        departed: departed.and_then(|departed| serde_json::from_str(departed).ok()).unwrap_or_default(),
         topics: topics.ok().map(|list| list.topic_list.into_iter().collect()),
         read_only: read_only.map(|queues| queues.broker_name).collect(),
     })

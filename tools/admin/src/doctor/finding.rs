@@ -166,9 +166,15 @@ impl Finding {
         self
     }
 
-    /// Adds a command that loses messages wholesale, as a comment: pasting all commands does not run it.
+    /// Adds a command that loses messages wholesale, as a comment.
     pub(super) fn last_resort(&mut self, command: &str) -> &mut Self {
-        self.commands.push(one_line(&format!("# {command}")));
+        self.commands.push(one_line(command));
+        self.commented_out()
+    }
+
+    /// Makes the last command a comment, so that pasting all commands neither loses messages nor repeats them.
+    pub(super) fn commented_out(&mut self) -> &mut Self {
+        self.commands.last_mut().expect("a command was added").insert_str(0, "# ");
         self
     }
 

@@ -10,7 +10,7 @@ mod fallback;
 mod finding;
 mod rules;
 mod snapshot;
-mod words;
+pub(crate) mod words;
 
 pub use collect::collect;
 pub use finding::{Finding, Severity, headline};

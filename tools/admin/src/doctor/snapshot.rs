@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-use diagnostics::{Consumer, Diagnostics, LostBroker, Messages};
+use diagnostics::{Consumer, Departed, Diagnostics, LostBroker, Messages};
 use protocol::body::{BrokerData, HARuntimeInfo, RaftStatusBody, SubscriptionGroupWrapper, TopicConfig};
 
 /// Everything that the rules know.
@@ -21,6 +21,19 @@ impl Snapshot {
     /// When it was taken, in milliseconds since 1970.
     pub fn at_ms(&self) -> i64 {
         self.at_ms
+    }
+
+    /// The broker names that have disappeared from the name servers without being drained.
+    pub fn lost_brokers(&self) -> impl Iterator<Item = &String> {
+        self.lost.keys()
+    }
+
+    /// The processes that have left a name server recently: the addresses of that name server and of the process, and how it left.
+    pub(super) fn departed(&self) -> impl Iterator<Item = (&str, &str, &Departed)> {
+        self.name_servers.iter().flat_map(|server| {
+            let departed = server.routes.iter().flat_map(|routes| &routes.departed);
+            departed.map(|(address, departed)| (server.address.as_str(), address.as_str(), departed))
+        })
     }
 
     /// The brokers whose leader responded.
@@ -52,6 +65,8 @@ pub(super) struct Routes {
     pub read_only: BTreeSet<String>,
     /// The broker names that have left it; `None` from RocketMQ and from earlier releases.
     pub lost: Option<BTreeMap<String, LostBroker>>,
+    /// The processes that have left it recently, by address. They may have registered again.
+    pub departed: BTreeMap<String, Departed>,
 }
 
 /// Why a request had no result.

@@ -1,4 +1,4 @@
-//! Numbers, times, lists and shell words as findings show them.
+//! Numbers, times, lists and shell words as findings and stories show them.
 
 use std::fmt::Display;
 
@@ -6,8 +6,8 @@ use std::fmt::Display;
 const NAMED_MAX: usize = 5;
 
 /// A duration in its largest unit that gives at least 2.
-pub(super) fn span(ms: i64) -> String {
-    match ms.max(0) / 1_000 {
+pub(crate) fn span(ms: i64) -> String {
+    match ms.max(0).saturating_add(500) / 1_000 {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} min", seconds / 60),
         seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
@@ -16,7 +16,7 @@ pub(super) fn span(ms: i64) -> String {
 }
 
 /// `1 message`, `2 messages`.
-pub(super) fn several<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+pub(crate) fn several<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
     format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn times_and_lists_are_short() {
-        assert_eq!([-5, 119_999, 240_000, 7_200_000].map(span), ["0 s", "119 s", "4 min", "2 h"]);
+        assert_eq!([-5, 118_500, 239_999, 7_200_000].map(span), ["0 s", "119 s", "4 min", "2 h"]);
         assert_eq!(list(1..=7), "1, 2, 3, 4, 5 and 2 more");
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use super::{GroupStory, Record, State, Status, Story};
+use crate::doctor::words::span;
 use crate::text;
 
 impl Display for Story {
@@ -58,15 +59,6 @@ impl Display for State {
     }
 }
 
-/// `12 s`, `5 min`, `3 h`
-pub(super) fn span(ms: i64) -> String {
-    match ms.max(0).saturating_add(500) / 1_000 {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ ..7_200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3_600),
-    }
-}
-
 /// `due in 12 s`
 pub(super) fn due(due_ms: Option<i64>, now_ms: i64) -> String {
     match due_ms {
@@ -74,9 +66,4 @@ pub(super) fn due(due_ms: Option<i64>, now_ms: i64) -> String {
         Some(due_ms) => format!("overdue by {}", span(now_ms.saturating_sub(due_ms))),
         None => "due at an unknown time".to_owned(),
     }
-}
-
-/// `1 message`, `2 messages`
-pub(super) fn counted(count: i64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

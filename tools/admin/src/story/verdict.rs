@@ -4,10 +4,11 @@ use protocol::body::{ConsumeType, OffsetWrapper};
 use protocol::message::MessageExt;
 use protocol::topic;
 
-use super::display::{counted, due, span};
+use super::display::due;
 use super::facts::{Delivery, FollowUp, GroupFacts, PopState};
 use super::origin::{Gaps, UNINDEXED};
 use super::{Consumers, GroupStory, State, Status};
+use crate::doctor::words::{several, span};
 use crate::error::AdminError;
 use crate::messages::Found;
 
@@ -213,7 +214,7 @@ impl Case<'_> {
     }
 
     fn of_pending(&self, ahead: i64, offsets: &OffsetWrapper) -> Verdict {
-        let before = counted(ahead, "message");
+        let before = several(ahead, "message");
         if self.facts.pop().is_some() || offsets.pull_offset <= self.offset {
             let position =
                 if ahead == 0 { "next in its queue".to_owned() } else { format!("{before} ahead of it") };

@@ -5,6 +5,7 @@ mod backup;
 mod doctor;
 mod messages;
 mod pipes;
+mod ports;
 mod story;
 mod terminal;
 mod warnings;

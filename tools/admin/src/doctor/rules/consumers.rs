@@ -200,6 +200,7 @@ fn unmatched(exam: &mut Exam<'_>, name: &str, group: &Group<'_>) {
         };
         finding
             .advice(format!("correct the filter in the consumers: {hint}. Then rewind the group, if it needs the skipped messages:"))
-            .mqadmin("resetOffsetByTime", &[("-g", &name), ("-t", topic), ("-s", &0)]);
+            .mqadmin("resetOffsetByTime", &[("-g", &name), ("-t", topic), ("-s", &0)])
+            .commented_out();
     }
 }

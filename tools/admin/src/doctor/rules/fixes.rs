@@ -58,7 +58,7 @@ impl Finding {
         self.mqadmin("updateBrokerConfig", &[("-b", &address), ("-k", &key), ("-v", &value)])
     }
 
-    /// Moves a group to an offset of one queue.
+    /// Moves a group to an offset of one queue. It is a comment: the group may have moved on since.
     pub(super) fn move_to(
         &mut self,
         broker: &Broker,
@@ -74,7 +74,7 @@ impl Finding {
             ("-o", &offset),
             ("-s", &"now"),
         ];
-        self.mqadmin("resetOffsetByTime", &options)
+        self.mqadmin("resetOffsetByTime", &options).commented_out()
     }
 
     /// Prints the message at an offset of a queue.

@@ -162,10 +162,10 @@ fn clocks(exam: &mut Exam<'_>) {
     {
         let summary = match (least - usual.1, usual.0 - most) {
             (ahead_ms, _) if ahead_ms > SKEW_MS => {
-                format!("its clock is {} ahead of the others", span(ahead_ms + 500))
+                format!("its clock is {} ahead of the others", span(ahead_ms))
             }
             (_, behind_ms) if behind_ms > SKEW_MS => {
-                format!("its clock is {} behind the others", span(behind_ms + 500))
+                format!("its clock is {} behind the others", span(behind_ms))
             }
             _ => continue,
         };

@@ -1,8 +1,9 @@
 //! Rules about name servers, and about servers that could not be asked.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use diagnostics::Departed;
 use protocol::perm;
 
 use super::Exam;
@@ -11,6 +12,9 @@ use crate::doctor::finding::{Finding, Subject};
 use crate::doctor::snapshot::{Broker, Failure, FailureKind, Process, Routes};
 use crate::doctor::words::{host, list, several, span};
 use crate::session::MASTER_ID;
+
+/// A process that has dropped out so often is flapping. One or two crashes are no loop.
+const FLAPPING_MIN: usize = 3;
 
 pub(super) fn check(exam: &mut Exam<'_>) {
     let snapshot = exam.snapshot;
@@ -35,6 +39,7 @@ pub(super) fn check(exam: &mut Exam<'_>) {
         exam.add(Error, "no-brokers", Subject::default(), "no broker has registered with the name servers")
             .advice(format!("start the brokers, and check that their namesrvAddr includes {address}."));
     }
+    flapping(exam);
     for (name, lost) in snapshot.lost.iter().filter(|_| !responding.is_empty()) {
         let summary = format!("down for {}: its messages are unavailable", span(lost.ago_ms));
         exam.add(Error.once(lost.ago_ms >= exam.patience_ms || snapshot.brokers.is_empty()), "broker-down", Subject::broker(name), summary)
@@ -65,6 +70,32 @@ fn down(exam: &mut Exam<'_>, address: &str, failure: &Failure, is_last: bool) {
     let summary = down_ms.map_or_else(|| "cannot be asked".to_owned(), |ms| format!("down for {}", span(ms)));
     let finding = exam.add(severity, "name-server-down", subject(address), summary).evidence(&failure.text);
     advise(finding, failure, address, "mqnamesrv");
+}
+
+/// A process in a crash loop is never away for long enough for the other rules.
+fn flapping(exam: &mut Exam<'_>) {
+    let within_ms = exam.patience_ms * 30;
+    // By address, from the name server that has seen the most dropouts: another one may have restarted.
+    let mut worst = BTreeMap::<&str, (usize, &str, &Departed)>::new();
+    for (name_server, address, departed) in exam.snapshot.departed() {
+        let count = departed.dropouts_ago_ms.iter().filter(|ago_ms| **ago_ms < within_ms).count();
+        if count >= worst.get(address).map_or(FLAPPING_MIN, |(most, ..)| *most) {
+            worst.insert(address, (count, name_server, departed));
+        }
+    }
+    for (address, (count, name_server, departed)) in worst {
+        let subject = Subject { server: Some(address.to_owned()), ..Subject::broker(&departed.broker) };
+        let summary = format!(
+            "dropped out {count} times in {}, last {} ago",
+            span(within_ms),
+            span(departed.dropouts_ago_ms[0])
+        );
+        exam.add(Warning, "broker-flapping", subject, summary)
+            .evidence(format!("name server {name_server} lost it each time without an unregistration"))
+            .advice("it keeps crashing, is killed, or loses its network. Its log and the kernel's say which:")
+            .on_host(host(address), "journalctl -u mqbroker -n 200")
+            .on_host(host(address), "journalctl -k --grep 'Out of memory'");
+    }
 }
 
 fn advise(finding: &mut Finding, failure: &Failure, address: &str, service: &str) {

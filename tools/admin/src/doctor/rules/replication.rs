@@ -125,13 +125,20 @@ fn follower(
     };
     let for_ms = |ms: Option<i64>| ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
     let runs = broker.processes.iter().any(|process| process.address == peer.broker_address);
-    if peer.alive == "no" {
-        let down_ms = since(|known| &known.down_ms);
+    let (down_ms, behind_ms) = (since(|known| &known.down_ms), since(|known| &known.behind_ms));
+    let has_lasted = |ms: Option<i64>| ms.is_none_or(|ms| ms >= exam.patience_ms);
+    let is_planned = is_in_planned_stop(exam, broker, address);
+    // Behind a slow link a replica is silent for seconds between its responses.
+    let is_slow = runs && !has_lasted(down_ms) && has_lasted(behind_ms) && peer.matched < status.last;
+    if peer.alive == "no" && !is_slow {
         let alive = status.peers.iter().filter(|peer| peer.is_voter && peer.alive == "yes").count();
         let voters = status.peers.iter().filter(|peer| peer.is_voter).count();
-        let severity = Warning.once(down_ms.is_none_or(|ms| ms >= exam.patience_ms));
+        let severity = Warning.once(has_lasted(down_ms) && !is_planned);
         let summary = format!("down{}; {alive} of {voters} replicas are left", for_ms(down_ms));
         let finding = exam.add(severity, "replica-down", subject, summary);
+        if is_planned {
+            finding.evidence("it was stopped in order; its process may still be waiting for clients");
+        }
         if runs {
             finding.advice(format!(
                 "it runs, but does not respond to its leader on {}: check that port, its disk and its log.",
@@ -144,11 +151,10 @@ fn follower(
         }
         return;
     }
-    let behind_ms = since(|known| &known.behind_ms);
     if behind_ms.map_or(peer.behind_bytes > BEHIND_BYTES, |ms| ms >= exam.patience_ms / 4)
         && peer.matched < status.last
     {
-        let is_lasting = behind_ms.is_none_or(|ms| ms >= exam.patience_ms) && !exam.is_settling(broker);
+        let is_lasting = has_lasted(behind_ms) && !exam.is_settling(broker) && !is_planned;
         let entries = status.last - peer.matched.max(0);
         let summary = format!(
             "behind its leader{}, by {entries} entries ({} KiB)",
@@ -161,6 +167,15 @@ fn follower(
     } else if !peer.is_voter {
         exam.add(Note, "replica-not-voting", subject, "is copying the log, and votes when it has caught up");
     }
+}
+
+/// Whether a replica has unregistered so recently that its restart may still be under way. It stops at once as a follower, but its
+/// process ends only when its replicas of other groups have waited for their clients, for up to `handOverWaitTimeSeconds`.
+fn is_in_planned_stop(exam: &Exam<'_>, broker: &Broker, address: &str) -> bool {
+    let wait_ms = broker.setting::<u32>("handOverWaitTimeSeconds").map_or(0, |wait| i64::from(wait) * 1_000);
+    let departures = exam.snapshot.departed().filter(|(_, departed, _)| *departed == address);
+    let mut stops = departures.filter_map(|(.., departed)| departed.unregistered_ago_ms);
+    stops.any(|ago_ms| ago_ms < wait_ms + exam.patience_ms)
 }
 
 /// A replica as it sees itself.

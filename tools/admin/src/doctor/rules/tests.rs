@@ -1,6 +1,6 @@
 //! The rules, over snapshots of troubles that are hard to plant.
 
-use diagnostics::{Diagnostics, Messages, QueueLag, Throughput};
+use diagnostics::{Departed, Diagnostics, Messages, QueueLag, Throughput};
 use protocol::body::{RaftPeerStatus, RaftStatusBody, SubscriptionGroupConfig, TopicConfig};
 
 use super::*;
@@ -156,6 +156,7 @@ fn offsets_outside_their_queue_are_moved_back_into_it() {
             lag(broker, QueueLag { offset, min: 70, max: 5_000, ..QueueLag::default() }, (0, 0))
         });
         assert!(found[0].rule == "offset-out-of-range" && found[0].commands[0].contains(target), "{found:?}");
+        assert!(found[0].commands[0].starts_with("# mqadmin resetOffsetByTime"), "{found:?}");
     }
 }
 
@@ -194,6 +195,46 @@ fn a_replica_that_is_behind_diverged_or_older_is_named() {
         (older[0].severity, older[0].rule, &*older[0].subject),
         (Warning, "replica-version", "broker a, replica n2 (n2:1)")
     );
+}
+
+#[test]
+fn a_replica_that_responds_only_now_and_then_is_behind_and_not_briefly_down() {
+    let found = rules(|broker| {
+        let peer = &mut status(broker, 0).peers[2];
+        (peer.matched, peer.alive) = (10, "no".to_owned());
+        diagnostics(broker).replication.down_ms.insert("n2".to_owned(), 1_000);
+        diagnostics(broker).replication.behind_ms.insert("n2".to_owned(), 30_000);
+    });
+    assert_eq!(found, [(Warning, "replica-behind")]);
+}
+
+/// The rules that fire when n2 has left the name server in this way, and has been down for so long.
+fn after_departure(departed: Departed, down_ms: Option<i64>) -> Vec<(Severity, &'static str)> {
+    let mut snapshot = healthy();
+    snapshot.name_servers[0].routes.as_mut().unwrap().departed.insert("n2:1".to_owned(), departed);
+    let broker = &mut snapshot.brokers[0];
+    broker.processes[0].settings.insert("handOverWaitTimeSeconds".to_owned(), "35".to_owned());
+    if let Some(ms) = down_ms {
+        status(broker, 0).peers[2].alive = "no".to_owned();
+        diagnostics(broker).replication.down_ms.insert("n2".to_owned(), ms);
+    }
+    examine(&snapshot, &Options::default()).iter().map(|finding| (finding.severity, finding.rule)).collect()
+}
+
+#[test]
+fn a_stopped_replica_gets_the_time_of_a_hand_over_and_a_killed_one_does_not() {
+    let stopped =
+        |ms| after_departure(Departed { unregistered_ago_ms: Some(ms), ..Departed::default() }, Some(ms));
+    assert_eq!([54_000, 55_000].map(stopped), [[(Note, "replica-down")], [(Warning, "replica-down")]]);
+    let killed = Departed { dropouts_ago_ms: vec![20_000], ..Departed::default() };
+    assert_eq!(after_departure(killed, Some(20_000)), [(Warning, "replica-down")]);
+}
+
+#[test]
+fn three_dropouts_in_ten_minutes_are_flapping() {
+    let with = |dropouts_ago_ms| after_departure(Departed { dropouts_ago_ms, ..Departed::default() }, None);
+    assert_eq!(with(vec![5_000, 60_000, 599_000]), [(Warning, "broker-flapping")]);
+    assert_eq!(with(vec![5_000, 60_000, 600_000]), []);
 }
 
 #[test]

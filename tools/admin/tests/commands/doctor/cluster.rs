@@ -1,6 +1,5 @@
 //! A cluster in this process, with disks in memory, and the doctor's view of it.
 
-use std::net::TcpListener;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +14,8 @@ use namesrv::NameServer;
 use net::Network;
 use runtime::Runtime;
 use serde_json::Value;
+
+use crate::ports::free_port;
 
 /// How long a test waits for a condition.
 const WAIT_MAX: Duration = Duration::from_secs(90);
@@ -40,10 +41,6 @@ impl Report {
     pub fn alarms(&self) -> Vec<&Value> {
         self.findings.iter().filter(|finding| finding["severity"] != "note").collect()
     }
-}
-
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 pub fn name_server(port: u16) -> NameServer {
@@ -74,7 +71,7 @@ pub fn text<'a>(finding: &'a Value, field: &str) -> &'a str {
 impl Cluster {
     /// Name servers without brokers.
     pub fn empty(name_servers: usize) -> Self {
-        let name_servers: Vec<NameServer> = (0..name_servers).map(|_| name_server(0)).collect();
+        let name_servers: Vec<NameServer> = (0..name_servers).map(|_| name_server(free_port())).collect();
         let addresses: Vec<String> = name_servers.iter().map(|one| one.local_addr().to_string()).collect();
         Self { name_servers, brokers: Vec::new(), addresses: addresses.join(";"), patience: 2 }
     }
@@ -198,11 +195,13 @@ impl Cluster {
         .await;
     }
 
-    /// Runs the commands of a finding as they are, and returns their output.
+    /// Runs the commands of a finding, and returns their output. One that moves offsets must be a comment, and runs without its `#`.
     pub async fn paste(&self, finding: &Value) -> String {
         let mut out = String::new();
         for command in finding["commands"].as_array().unwrap() {
-            out += &self.run(command.as_str().unwrap().strip_prefix("mqadmin ").unwrap()).await;
+            let command = command.as_str().unwrap();
+            let prefix = if command.contains("resetOffsetByTime") { "# mqadmin " } else { "mqadmin " };
+            out += &self.run(command.strip_prefix(prefix).unwrap()).await;
         }
         out
     }

@@ -1,5 +1,8 @@
 //! Troubles of consumers and producers that speak gRPC.
 
+use admin::session::Session;
+use auth::{Credentials, SigningKey};
+use data_encoding::HEXUPPER;
 use futures_util::{StreamExt, stream};
 use grpc::messages::receive_message_response::Content;
 use grpc::messages::telemetry_command::Command;
@@ -7,7 +10,7 @@ use grpc::messages::*;
 use grpc::{Answers, Client};
 use net::Network;
 
-use super::cluster::{Cluster, text};
+use super::cluster::{Cluster, text, until};
 
 /// A consumer of the group `billing` and the topic `orders`.
 struct Consumer {
@@ -36,7 +39,11 @@ async fn send(client: &Client, body: &str, change: impl FnOnce(&mut SystemProper
 
 impl Consumer {
     async fn start(cluster: &Cluster, id: &str, kind: FilterType, expression: &str) -> Self {
-        let (client, group) = (connect(cluster, id).await, Some(Resource::named("billing")));
+        Self::over(connect(cluster, id).await, kind, expression).await
+    }
+
+    async fn over(client: Client, kind: FilterType, expression: &str) -> Self {
+        let group = Some(Resource::named("billing"));
         let filter = FilterExpression { r#type: kind as i32, expression: expression.to_owned() };
         let entry =
             SubscriptionEntry { topic: Some(Resource::named("orders")), expression: Some(filter.clone()) };
@@ -217,4 +224,28 @@ async fn an_open_transaction_without_a_producer_is_found() {
         text(&finding, "summary").ends_with("message id-half; no producer of group orders is connected"),
         "{finding}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_story_names_the_holder_of_a_message_when_users_are_on() {
+    const TIME: &str = "20260101T000000Z";
+    let keys = [
+        ("authenticationEnabled", "true"),
+        ("initAuthenticationUser", r#"{"username":"admin","password":"secret-1"}"#),
+        // The test's mqadmin has no credentials, and creates a topic and a group.
+        ("authenticationWhitelist", "17,200"),
+    ];
+    let cluster = Cluster::of_masters(1, &keys).await;
+    cluster.run(&format!("updateTopic -b {} -t orders -r 1 -w 1", cluster.address(0))).await;
+    cluster.run(&format!("updateSubGroup -b {} -g billing", cluster.address(0))).await;
+    let signature = HEXUPPER.encode(&SigningKey::new("secret-1").mac(TIME.as_bytes()));
+    let header =
+        format!("MQv2-HMAC-SHA1 Credential=admin, SignedHeaders=x-mq-date-time, Signature={signature}");
+    let client = connect(&cluster, "holder").await.with_header("authorization", &header);
+    let consumer = Consumer::over(client.with_header("x-mq-date-time", TIME), FilterType::Tag, "*").await;
+    send(&consumer.client, "held", |_| {}).await;
+    let (id, _) = consumer.receive().await;
+    let session = Session::start(Some(&cluster.addresses), None, Some(Credentials::new("admin", "secret-1")));
+    let story = until(async || admin::story::by_id(&session, Some("orders"), &id).await).await;
+    assert!(story.to_string().contains("delivered to client holder "), "{story}");
 }

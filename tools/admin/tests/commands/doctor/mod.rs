@@ -4,4 +4,5 @@ mod cluster;
 mod grpc_clients;
 mod metadata;
 mod remoting_clients;
+mod replicas;
 mod servers;

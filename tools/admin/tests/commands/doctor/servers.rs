@@ -16,7 +16,7 @@ use runtime::{Clock, Runtime, SystemClock};
 use super::cluster::{Cluster, billing, name_server, text, until};
 
 /// A Raft group with a leader and the topic `orders`, and what its replicas were started with.
-async fn group(name_servers: usize, change: impl FnOnce(&mut [Start])) -> (Cluster, Vec<Start>) {
+pub async fn group(name_servers: usize, change: impl FnOnce(&mut [Start])) -> (Cluster, Vec<Start>) {
     let mut cluster = Cluster::empty(name_servers);
     let mut starts = cluster.starts_of_group();
     change(&mut starts);

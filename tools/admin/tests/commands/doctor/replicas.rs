@@ -1,0 +1,118 @@
+//! Troubles of one replica of a Raft group that keeps running.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::Broker;
+use client::{Message, Producer, ProducerConfig};
+use disk::MemDisk;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use super::cluster::{Cluster, text, until};
+use super::servers::group;
+
+/// The number of a replica that does not lead.
+async fn follower(cluster: &Cluster) -> usize {
+    let leader = || cluster.brokers.iter().position(|broker| broker.parts().has_lease());
+    (until(async || leader().ok_or("no leader")).await + 1) % 3
+}
+
+/// Sends messages of this size until the doctor warns by this rule.
+async fn expect_under_load(cluster: &Cluster, rule: &str, body_bytes: usize) -> Value {
+    let client = cluster.client("producer");
+    let config = ProducerConfig { compress_bytes_min: usize::MAX, ..ProducerConfig::new("shop") };
+    let producer = Producer::start(&client, config).unwrap();
+    let produce = async {
+        loop {
+            drop(producer.send(Message::new("orders", vec![b'x'; body_bytes])).await);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        finding = cluster.expect("warning", rule) => finding,
+        finding = produce => finding,
+    }
+}
+
+fn assert_names(finding: &Value, replica: usize) {
+    assert!(
+        text(finding, "subject").starts_with(&format!("broker broker-a, replica n{replica} ")),
+        "{finding}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_whose_queues_differ_is_named() {
+    let (mut cluster, starts) = group(1, |_| {}).await;
+    let odd = follower(&cluster).await;
+    let ends = BTreeMap::from([("Stray".to_owned(), BTreeMap::from([(0, 5)]))]);
+    cluster.brokers[odd].parts().store.set_queue_ends(&ends).unwrap();
+    // A replica that starts asks for a comparison.
+    let other = (odd + 1) % 3;
+    cluster.brokers.remove(other).stop().await.unwrap();
+    cluster.brokers.push(Broker::start(starts[other].clone()).await.unwrap());
+    assert_names(&cluster.expect("warning", "replica-diverged").await, odd);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_whose_disk_hangs_is_named() {
+    let disks = [(); 3].map(|()| Arc::new(MemDisk::new()));
+    let (cluster, _) =
+        group(1, |starts| starts.iter_mut().zip(&disks).for_each(|(start, disk)| start.disk = disk.clone()))
+            .await;
+    let hung = follower(&cluster).await;
+    disks[hung].hold_syncs(true);
+    let finding = expect_under_load(&cluster, "disk-slow", 10).await;
+    disks[hung].hold_syncs(false);
+    assert_names(&finding, hung);
+}
+
+/// Forwards connections. While `is_slow`, it passes 64 KiB towards the server every three seconds, which is longer than a leader
+/// takes a silent member for alive.
+async fn link(listener: TcpListener, server: String, is_slow: watch::Receiver<bool>) {
+    while let Ok((client, _)) = listener.accept().await {
+        let Ok(server) = TcpStream::connect(&server).await else { continue };
+        let ((mut requests, mut to_client), (mut responses, mut to_server)) =
+            (client.into_split(), server.into_split());
+        tokio::spawn(async move { tokio::io::copy(&mut responses, &mut to_client).await });
+        let is_slow = is_slow.clone();
+        tokio::spawn(async move {
+            let mut buffer = vec![0; 64 << 10];
+            while let Ok(count @ 1..) = requests.read(&mut buffer).await
+                && to_server.write_all(&buffer[..count]).await.is_ok()
+            {
+                if *is_slow.borrow() {
+                    tokio::time::sleep(Duration::from_secs(3)).await;
+                }
+            }
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_behind_a_slow_link_is_behind_until_the_link_recovers() {
+    let (set_slow, is_slow) = watch::channel(false);
+    // The others reach n2 at another address of this machine, where the link listens.
+    let (mut cluster, _) = group(1, |starts| {
+        let peers = starts[0].config.raft.peers.clone();
+        let own = peers.split_once("n2-").unwrap().1;
+        let listener = std::net::TcpListener::bind(own.replace("127.0.0.1", "127.0.0.2")).unwrap();
+        listener.set_nonblocking(true).unwrap();
+        tokio::spawn(link(TcpListener::from_std(listener).unwrap(), own.to_owned(), is_slow));
+        for start in starts {
+            start.config.raft.peers = peers.replace("n2-127.0.0.1", "n2-127.0.0.2");
+        }
+    })
+    .await;
+    cluster.patience = 10;
+    cluster.run(&format!("transferLeader -b {} -i n0", cluster.address(0))).await;
+    set_slow.send(true).unwrap();
+    assert_names(&expect_under_load(&cluster, "replica-behind", 4_000).await, 2);
+    set_slow.send(false).unwrap();
+    cluster.expect_health().await;
+}

@@ -1,0 +1,22 @@
+//! Ports for servers that a test starts more than once. The tests of `mqlocal` use this file too.
+
+use std::net::{TcpListener, UdpSocket};
+use std::sync::Mutex;
+
+/// A port below the range from which the system takes ports for outgoing connections: any connection could take one in that range
+/// while its server is down.
+///
+/// A broker also listens on the ports two below and one above. The UDP port of the same number, which this process keeps, says to
+/// tests in other processes that all four are taken.
+pub fn free_port() -> u16 {
+    static TAKEN: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+    let take = |port: u16| {
+        let socket = UdpSocket::bind(("127.0.0.1", port)).ok()?;
+        let is_free = (port - 2..port + 2).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+        is_free.then_some((port, socket))
+    };
+    let first = (std::process::id() % 1_000) as usize * 4;
+    let (port, socket) = (13_000..29_000).step_by(4).cycle().skip(first).find_map(take).unwrap();
+    TAKEN.lock().unwrap().push(socket);
+    port
+}
