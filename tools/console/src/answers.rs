@@ -43,6 +43,11 @@ enum Gap {
 }
 
 impl Late {
+    /// Brokers of which a page has no data.
+    pub fn missing<'a>(brokers: impl IntoIterator<Item = &'a String>) -> Self {
+        Self(brokers.into_iter().map(|broker| (broker.clone(), Gap::Since(0))).collect())
+    }
+
     /// Notes that the figures of a broker are from the time `since`.
     pub fn note(&mut self, broker: &str, since: i64) {
         self.add(broker, Gap::Since(since));

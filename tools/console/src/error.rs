@@ -75,6 +75,14 @@ pub(crate) enum ConsoleError {
         /// Its name.
         name: String,
     },
+    /// No broker that responds has the message.
+    #[error("message {id} was not found, but it may be on a broker that is down: {}", .down.join(", "))]
+    MessageUnavailable {
+        /// Its id.
+        id: String,
+        /// The broker names that are down.
+        down: Vec<String>,
+    },
     /// A message that a page sends is invalid.
     #[error("cannot send the message: {reason}")]
     Message {
@@ -121,6 +129,17 @@ pub(crate) enum ConsoleError {
     OwnUser {
         /// The name.
         name: String,
+    },
+    /// The change concerns the brokers' own access.
+    #[error(
+        "{broker} signs its requests to other servers as {name} (innerClientAuthenticationCredentials): give the brokers another \
+         user first, or make this change with mqadmin"
+    )]
+    InnerUser {
+        /// The user's name.
+        name: String,
+        /// A broker that uses it.
+        broker: String,
     },
     /// The resource of a permission cannot be parsed.
     #[error(
@@ -169,9 +188,9 @@ impl ConsoleError {
                 StatusCode::BAD_GATEWAY
             }
             Self::TooManyAttempts { .. } => StatusCode::TOO_MANY_REQUESTS,
-            Self::UserExists { .. } | Self::OwnUser { .. } => StatusCode::CONFLICT,
+            Self::UserExists { .. } | Self::OwnUser { .. } | Self::InnerUser { .. } => StatusCode::CONFLICT,
             Self::Resource { .. } | Self::Permission(_) => StatusCode::BAD_REQUEST,
-            Self::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Busy | Self::MessageUnavailable { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::NoSuchPath { .. } | Self::Unknown { .. } => StatusCode::NOT_FOUND,
             Self::Name(_) | Self::Value { .. } | Self::Body(_) => StatusCode::BAD_REQUEST,
             Self::Foreign(_) | Self::ReadOnly => StatusCode::FORBIDDEN,

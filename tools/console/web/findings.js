@@ -10,7 +10,7 @@ import { several } from "./text.js";
  *   advice: string, commands: string[], group: string | null, topic: string | null}} Finding
  */
 
-const COLOURS = { error: "bad", warning: "warn", note: "calm" };
+export const COLOURS = { error: "bad", warning: "warn", note: "calm" };
 /** Findings that a page shows before "more". */
 const FIRST = 6;
 

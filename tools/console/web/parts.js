@@ -29,6 +29,12 @@ export const section = (title, ...children) => h("section", {}, h("h2", {}, titl
 
 export const button = (text, onclick, kind = "") => h("button", { type: "button", class: kind, onclick }, text);
 
+/** A text of any length that a client chose: a few lines of it, and the rest by scrolling. */
+export const bounded = (...children) => h("div", { class: "bounded" }, children);
+
+/** The same on one line; the tooltip has all of it. */
+export const clipped = (text) => text && h("span", { class: "clipped", title: text }, text);
+
 /** Names and values beside each other. */
 export const facts = (pairs) => h("dl", { class: "facts" }, Object.entries(pairs).map(([name, value]) =>
   value !== undefined && value !== null && value !== "" && value !== false && h("div", {}, h("dt", {}, name), h("dd", {}, value))));

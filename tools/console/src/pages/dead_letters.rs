@@ -15,7 +15,7 @@ use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::directory::Known;
 use crate::pages::topics::{contains, stats_of};
-use crate::pages::{Rows, messages, part_of, sending};
+use crate::pages::{Rows, all_brokers, down_brokers, messages, part_of, sending};
 
 /// Messages that one request sends again. To send all, a page repeats the request, and can show the progress.
 const SENT_MAX: i64 = 200;
@@ -36,6 +36,7 @@ pub(super) async fn groups(console: &Console, values: &Question) -> Result<Rows<
     let found = list.all.iter().filter(|topic| is_asked(&topic.name)).collect();
     let mut part = part_of::<&Known<TopicConfig>>(found, values)?;
     part.late = list.late.clone();
+    part.late.extend(&Late::missing(&down_brokers(console).await));
     let asked = part.rows.into_iter().map(|topic| (topic.name.clone(), topic.at.keys().cloned().collect()));
     let rows = ask_all(asked, |(name, brokers)| row(console, name, brokers)).await;
     let rows = rows.into_iter().map(|(row, late)| {
@@ -82,6 +83,8 @@ pub(super) struct Done {
     warning: Option<String>,
     /// Where the next request continues; `None` when all are sent.
     next: Option<Cursor>,
+    /// The broker names that this request passed over because they have no master.
+    down: Vec<String>,
 }
 
 pub(super) async fn send_again(console: &Arc<Console>, order: Order) -> Result<Done, ConsoleError> {
@@ -92,7 +95,10 @@ pub(super) async fn send_again(console: &Arc<Console>, order: Order) -> Result<D
         let warning = sending::redeliver_found(console, &found, &order.group).await?;
         return Ok(Done { sent: 1, warning, ..Done::default() });
     }
-    let masters = console.directory.masters(&console.session).await?;
+    let masters = console.directory.latest_masters(&console.session).await?;
+    let is_ahead = |broker: &String| order.next.as_ref().is_none_or(|next| next.broker <= *broker);
+    let mut down: Vec<String> = all_brokers(console, &masters).into_keys().collect();
+    down.retain(|broker| !masters.contains_key(broker) && is_ahead(broker));
     let mut queues = Vec::new();
     for (broker, address) in masters.iter() {
         let stats = match topics::stats_at(&console.session, address, &name).await {
@@ -133,10 +139,11 @@ pub(super) async fn send_again(console: &Arc<Console>, order: Order) -> Result<D
                 Err(_) => break,
             }
         }
+        down.retain(|broker| *broker < queue.broker_name);
         let next = Cursor { broker: queue.broker_name, queue: queue.queue_id, offset: at };
-        return Ok(Done { next: Some(next), ..done });
+        return Ok(Done { next: Some(next), down, ..done });
     }
-    Ok(Done::default())
+    Ok(Done { down, ..Done::default() })
 }
 
 /// Redelivers the dead letter at an offset, if there is one. Returns the next offset; `None` at the end.

@@ -3,16 +3,16 @@
 //! Always true: many pages that need a list at the same time cost the brokers one request, and neither an election nor a late answer
 //! empties a list. A broker's last answer stays for as long as the name servers list it, and ten minutes longer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use admin::AdminError;
-use admin::session::Session;
+use admin::session::{Session, read_body};
+use diagnostics::{LOST_BROKERS, LostBroker};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use protocol::body::{
-    BrokerData, ClusterInfo, SubscriptionGroupConfig, SubscriptionGroupWrapper, TopicConfig,
-    TopicConfigSerializeWrapper,
+    ClusterInfo, SubscriptionGroupConfig, SubscriptionGroupWrapper, TopicConfig, TopicConfigSerializeWrapper,
 };
 use protocol::{RemotingCommand, RequestCode};
 use tokio::sync::Mutex;
@@ -68,6 +68,8 @@ impl<C: Clone> List<C> {
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     masters: Remembered<Masters>,
+    /// The broker names that had no master in the last list of masters.
+    masterless: parking_lot::Mutex<BTreeSet<String>>,
     topics: Lists<TopicConfig>,
     groups: Lists<SubscriptionGroupConfig>,
 }
@@ -206,28 +208,20 @@ pub(super) async fn groups_at(
     Ok(session.body_of::<SubscriptionGroupWrapper>(&address, request).await?.subscription_group_table)
 }
 
-fn masters_in(info: ClusterInfo) -> Masters {
-    let master =
-        |broker: BrokerData| Some((broker.broker_name, broker.broker_addrs.get(&MASTER_ID).cloned()?));
-    info.broker_addr_table.into_values().filter_map(master).collect()
-}
-
-/// The first answer that lists a master: a name server that has just started lists none. The error is that of the last server.
-async fn listed_masters(session: &Session) -> Result<Masters, AdminError> {
-    let ask = async |address: &String| {
-        let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
-        session.body_of::<ClusterInfo>(address, request).await
-    };
-    let mut answers: FuturesUnordered<_> = session.name_servers()?.iter().map(ask).collect();
-    let mut outcome = Err(AdminError::NoNameServer);
-    while let Some(answer) = answers.next().await {
-        match answer.map(masters_in) {
-            Ok(masters) if !masters.is_empty() => return Ok(masters),
-            Err(_) if outcome.is_ok() => {}
-            empty_or_error => outcome = empty_or_error,
+/// The masters that a name server lists, and the broker names without one: those with only slaves, and those that it has lost.
+async fn masters_at(session: &Session, address: &str) -> Result<(Masters, BTreeSet<String>), AdminError> {
+    let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true");
+    let response = session.ask(address, request).await?;
+    let lost = response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok());
+    let lost: BTreeMap<String, LostBroker> = lost.unwrap_or_default();
+    let (mut masters, mut masterless) = (Masters::new(), BTreeSet::from_iter(lost.into_keys()));
+    for mut broker in read_body::<ClusterInfo>(address, &response)?.broker_addr_table.into_values() {
+        match broker.broker_addrs.remove(&MASTER_ID) {
+            Some(master) => _ = masters.insert(broker.broker_name, master),
+            None => _ = masterless.insert(broker.broker_name),
         }
     }
-    outcome
+    Ok((masters, masterless))
 }
 
 impl Directory {
@@ -235,7 +229,7 @@ impl Directory {
     pub async fn masters(&self, session: &Session) -> Result<Arc<Masters>, AdminError> {
         let is_known = self.masters.0.lock().await.is_some();
         let load = async {
-            let asked = listed_masters(session);
+            let asked = self.listed_masters(session);
             if !is_known {
                 return asked.await;
             }
@@ -244,9 +238,35 @@ impl Directory {
         self.masters.get(MASTERS_FRESH, load).await
     }
 
-    /// The same, asked of a name server now: changes need the current masters.
+    /// The same, asked of the name servers now: changes need the current masters. The first answer that lists a master counts, because
+    /// a name server that has just started lists none. The error is that of the last server.
     pub async fn listed_masters(&self, session: &Session) -> Result<Masters, AdminError> {
-        listed_masters(session).await
+        let asked = session.name_servers()?.iter().map(|address| masters_at(session, address));
+        let (mut answers, mut outcome) = (FuturesUnordered::from_iter(asked), Err(AdminError::NoNameServer));
+        while let Some(answer) = answers.next().await {
+            if answer.is_ok() || outcome.is_err() {
+                outcome = answer;
+            }
+            if outcome.as_ref().is_ok_and(|(masters, _)| !masters.is_empty()) {
+                break;
+            }
+        }
+        let (masters, masterless) = outcome?;
+        *self.masterless.lock() = masterless;
+        Ok(masters)
+    }
+
+    /// The same, but the cached masters if the name servers are late.
+    pub async fn latest_masters(&self, session: &Session) -> Result<Arc<Masters>, AdminError> {
+        match tokio::time::timeout(PATIENCE, self.listed_masters(session)).await {
+            Ok(Ok(masters)) => Ok(Arc::new(masters)),
+            _ => self.masters(session).await,
+        }
+    }
+
+    /// The broker names that had no master when the masters were last listed.
+    pub fn masterless(&self) -> BTreeSet<String> {
+        self.masterless.lock().clone()
     }
 
     /// All topics.

@@ -1,7 +1,7 @@
 //! Messages as the JSON lines that `mqadmin produce --json` reads, in parts that a page joins into one file.
 //!
-//! Always true: a download has every message that it selects, each queue in its order, or it fails. It ends with the messages that the
-//! topic had when it began.
+//! Always true: a download has every message that it selects, each queue in its order, or it fails, or its last part names the broker
+//! names that were down throughout. It ends with the messages that the topic had when it began.
 
 use admin::messages::query_each;
 use admin::{message_json, session};
@@ -15,8 +15,8 @@ use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::listing::{self, SCAN_TIME_MAX};
 use crate::pages::message_view::ContentFilter;
-use crate::pages::messages;
 use crate::pages::ranges::{self, Bounds, Cursor};
+use crate::pages::{down_brokers, messages};
 
 /// A part ends with the message that takes it beyond this size.
 const PART_BYTES: usize = 4 << 20;
@@ -32,6 +32,8 @@ pub(super) struct Part {
     next: Option<String>,
     /// Its `until`.
     until: String,
+    /// The brokers whose messages are missing.
+    late: Late,
 }
 
 impl Part {
@@ -48,7 +50,10 @@ pub(super) async fn part(console: &Console, values: &Question) -> Result<Part, C
         Some("id") => {
             let (_place, mut part) = (console.readers.place().await, Part::default());
             let found = messages::by_id(console, values.text("topic"), values.need("text")?, None).await?;
-            found.iter().for_each(|found| part.add(&found.broker, &found.message));
+            match found {
+                Some(found) => part.add(&found.broker, &found.message),
+                None => part.late = Late::missing(&down_brokers(console).await),
+            }
             Ok(part)
         }
         Some("key") => by_key(console, values.need("topic")?, values.need("text")?, &filter).await,
@@ -71,8 +76,8 @@ async fn of_queues(
     bounds: &Bounds,
     filter: &ContentFilter,
 ) -> Result<Part, ConsoleError> {
-    let ranges = ranges::of_topic(console, topic, bounds, &mut Late::default()).await?;
     let (mut part, mut next, mut until) = (Part::default(), Cursor::default(), Cursor::default());
+    let ranges = ranges::of_topic(console, topic, bounds, &mut part.late).await?;
     let (deadline, mut is_complete) = (Instant::now() + SCAN_TIME_MAX, true);
     for (broker, range) in ranges {
         let range = range?;
@@ -106,7 +111,8 @@ async fn by_key(
     filter: &ContentFilter,
 ) -> Result<Part, ConsoleError> {
     let (header, mut part) = (listing::query(topic, key), Part::default());
-    for (broker, address) in session::reachable(&console.session.route(topic).await?) {
+    let route = ranges::route(console, topic, &mut part.late).await?;
+    for (broker, address) in session::reachable(&route) {
         let _place = console.readers.place().await;
         let add = |message: MessageExt| {
             if part.lines.len() <= BY_KEY_BYTES_MAX && filter.matches(&message) {

@@ -1,5 +1,6 @@
 //! The list of consumer groups, with their last polled state.
 
+use admin::doctor::Finding;
 use admin::groups::connection_at;
 use serde::Serialize;
 
@@ -19,6 +20,8 @@ pub(super) struct Row {
     seen: Option<GroupView>,
     /// A few points of its lag over time.
     points: Vec<Point>,
+    /// The worst of the doctor's findings about it.
+    finding: Option<Finding>,
 }
 
 pub(super) async fn show(console: &Console, values: &Question) -> Result<Rows<Row>, ConsoleError> {
@@ -35,10 +38,13 @@ pub(super) async fn show(console: &Console, values: &Question) -> Result<Rows<Ro
     }
     let part = part_of(found, values)?;
     let mut late = list.late.clone();
+    let checkup = console.watched.checkup.read().clone();
     let row = |(name, is_enabled, _): (&str, bool, i64)| {
         let (seen, points) = console.watched.groups.sketch(name).unzip();
         seen.iter().for_each(|seen| late.extend(&seen.late));
-        Row { name: name.to_owned(), is_enabled, seen, points: points.unwrap_or_default() }
+        let mut findings = checkup.iter().flat_map(|checkup| &checkup.findings);
+        let finding = findings.find(|finding| finding.group.as_deref() == Some(name)).cloned();
+        Row { name: name.to_owned(), is_enabled, seen, points: points.unwrap_or_default(), finding }
     };
     let rows: Vec<Row> = part.rows.into_iter().map(row).collect();
     if let Some(row) = rows.iter().find(|row| row.seen.as_ref().is_some_and(|seen| seen.members.is_none())) {

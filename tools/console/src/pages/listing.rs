@@ -21,6 +21,7 @@ use crate::console::{Console, ask_all};
 use crate::error::ConsoleError;
 use crate::pages::message_view::{ContentFilter, Line};
 use crate::pages::ranges::{self, Bounds, QueueRange};
+use crate::watch::now_ms;
 
 /// Answers with messages that the whole console holds at a time.
 const ANSWERS_MAX: usize = 4;
@@ -60,6 +61,8 @@ pub(super) struct Listing {
     next: Option<String>,
     /// The cursor after the newest messages, from which a live tail continues.
     head: String,
+    /// When the list was begun. A live tail reads the queues that `head` lacks from then on.
+    at: i64,
     /// The messages that were compared with the filter.
     scanned: usize,
     /// The messages that are left for later pages.
@@ -67,9 +70,9 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// A list with the answers of all brokers.
-    pub fn whole(rows: Vec<Line>) -> Self {
-        Self { rows, ..Self::default() }
+    /// A list without further pages.
+    pub fn whole(rows: Vec<Line>, late: Late) -> Self {
+        Self { rows, late, ..Self::default() }
     }
 }
 
@@ -169,6 +172,7 @@ pub(super) async fn of_queues(
     (order, bounds): (Order, &Bounds),
     filter: &ContentFilter,
 ) -> Result<Listing, ConsoleError> {
+    let at = now_ms();
     let (mut silences, mut head, mut readers) = (Silences::default(), bounds.from.clone(), Vec::new());
     for (broker, range) in ranges::of_topic(console, topic, bounds, &mut silences.late).await? {
         if let Some(range) = silences.pass(&broker, range)? {
@@ -183,7 +187,7 @@ pub(super) async fn of_queues(
     for (broker, outcome) in fills.await {
         silences.pass(&broker, outcome)?;
     }
-    let mut listing = Listing { head: head.text(), ..Listing::default() };
+    let mut listing = Listing { head: head.text(), at, ..Listing::default() };
     let deadline = Instant::now() + SCAN_TIME_MAX;
     let has_room = |listing: &Listing| {
         listing.rows.len() < LINES_MAX && listing.scanned < SCANNED_MAX && Instant::now() < deadline
@@ -323,9 +327,12 @@ mod tests {
             ..TopicRouteData::default()
         };
         let is_busy = AtomicBool::new(false);
-        let names = server(move |_| match is_busy.swap(true, Ordering::Relaxed) {
-            false => Some(RemotingCommand::response(ResponseCode::Success).with_body(route.encode())),
-            true => Some(RemotingCommand::response(ResponseCode::SystemBusy)),
+        let names = server(move |request| {
+            let is_route = request.request_code() == Some(RequestCode::GetRouteInfoByTopic);
+            Some(match is_route && !is_busy.swap(true, Ordering::Relaxed) {
+                true => RemotingCommand::response(ResponseCode::Success).with_body(route.encode()),
+                false => RemotingCommand::response(ResponseCode::SystemBusy),
+            })
         });
         let console = Console::start(&names.local_addr().to_string(), None, None);
         let all = ContentFilter::new(None);

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use admin::groups;
-use protocol::body::{Connection, ConsumerRunningInfo, MessageQueue, SubscriptionData};
+use diagnostics::filter_text;
+use protocol::body::{Connection, ConsumerRunningInfo, MessageQueue};
 use protocol::{topic, version};
 use serde::Serialize;
 
@@ -50,6 +51,8 @@ struct Member {
     queues: Option<usize>,
     /// `None` when it did not report them.
     subscriptions: Option<Subscriptions>,
+    /// Whether it was asked for them and did not respond in time.
+    is_silent: bool,
     /// Whether its subscriptions are not those that most members have.
     differs: bool,
 }
@@ -89,13 +92,15 @@ pub(super) async fn of(
         let new = here.connection_set.iter().filter(|member| !known.contains(&member.client_id));
         let new: Vec<Connection> = new.cloned().collect();
         let infos = ask_all(new, |connection| async move {
-            (running_info(console, address, group, &connection.client_id).await, connection)
+            let info = running_info(console, address, group, &connection.client_id);
+            (tokio::time::timeout(MEMBER_MAX, info).await, connection)
         });
-        for (info, connection) in infos.await {
+        for (response, connection) in infos.await {
+            let (is_silent, info) = (response.is_err(), response.ok().flatten());
             let queues = info.iter().flat_map(|info| info.mq_table.keys());
             all.assigned.extend(queues.map(|queue| (queue.clone(), connection.client_id.clone())));
             known.insert(connection.client_id.clone());
-            all.members.push(member(connection, info));
+            all.members.push(Member { is_silent, ..member(connection, info) });
         }
     }
     all.members.sort_by(|one, other| (&one.id, &one.address).cmp(&(&other.id, &other.address)));
@@ -110,8 +115,7 @@ async fn running_info(
     group: &str,
     id: &str,
 ) -> Option<ConsumerRunningInfo> {
-    let info = groups::running_info(&console.session, address?, group, id, false);
-    tokio::time::timeout(MEMBER_MAX, info).await.ok()?.ok()
+    groups::running_info(&console.session, address?, group, id, false).await.ok()
 }
 
 fn member(connection: Connection, info: Option<ConsumerRunningInfo>) -> Member {
@@ -122,7 +126,7 @@ fn member(connection: Connection, info: Option<ConsumerRunningInfo>) -> Member {
     let subscriptions = own.map(|info| {
         // Only remoting clients subscribe to the retry topic themselves.
         let chosen = info.subscription_set.iter().filter(|data| !topic::is_retry(&data.topic));
-        chosen.map(|data| (data.topic.clone(), filter(data))).collect()
+        chosen.map(|data| (data.topic.clone(), filter_text(data.is_tag(), &data.sub_string))).collect()
     });
     Member {
         library: if is_grpc { reported } else { Some(library(connection.version)) },
@@ -130,6 +134,7 @@ fn member(connection: Connection, info: Option<ConsumerRunningInfo>) -> Member {
         pops: is_grpc || info.as_ref().is_some_and(|info| !info.mq_pop_table.is_empty()),
         queues: info.as_ref().map(|info| info.mq_table.len()),
         subscriptions,
+        is_silent: false,
         differs: false,
         id: connection.client_id,
         address: connection.client_addr,
@@ -147,16 +152,6 @@ pub(super) fn is_grpc(client_id: &str) -> bool {
 /// The version number of a remoting client, as `5.3.3`.
 pub(super) fn library(number: i32) -> String {
     version::name(number).trim_start_matches('V').replace('_', ".")
-}
-
-/// A filter in a form that is the same for `a||b` and `b || a`.
-fn filter(data: &SubscriptionData) -> String {
-    if !data.is_tag() {
-        return format!("SQL: {}", data.sub_string.trim());
-    }
-    let tags: BTreeSet<&str> =
-        data.sub_string.split("||").map(str::trim).filter(|tag| !tag.is_empty()).collect();
-    if tags.is_empty() { "*".to_owned() } else { Vec::from_iter(tags).join(" || ") }
 }
 
 /// Marks the members whose subscriptions are not the most common ones; all of them if none are the most common.
@@ -191,6 +186,8 @@ fn differences(members: &[Member]) -> Vec<Difference> {
 
 #[cfg(test)]
 mod tests {
+    use protocol::body::SubscriptionData;
+
     use super::*;
 
     fn info(subscriptions: &[(&str, &str)]) -> ConsumerRunningInfo {

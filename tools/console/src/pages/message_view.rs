@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use admin::messages::raw_compression;
 use protocol::message::MessageExt;
 use protocol::properties;
 use serde::Serialize;
@@ -29,6 +30,8 @@ pub(super) struct Line {
     tries: i32,
     size: usize,
     preview: String,
+    /// Whether its compressed body cannot be expanded, so that the stored bytes stand in for it.
+    is_raw: bool,
 }
 
 impl Line {
@@ -46,6 +49,7 @@ impl Line {
             tries: message.reconsume_times,
             size: message.body.len(),
             preview: preview(&message.body),
+            is_raw: raw_compression(message).is_some(),
         }
     }
 }
@@ -77,6 +81,7 @@ impl Whole {
             properties: message
                 .properties
                 .iter()
+                .filter(|(name, _)| !name.starts_with(properties::TRANSIENT_PREFIX))
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect(),
             body,

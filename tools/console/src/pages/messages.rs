@@ -12,21 +12,22 @@ use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
+use crate::pages::down_brokers;
 use crate::pages::listing::{self, Listing, Order};
 use crate::pages::message_view::{ContentFilter, Line, Whole};
 use crate::pages::ranges::{Bounds, Cursor};
 
 /// Messages of a topic that contain `filter`: `by=id`, `by=key`, `by=time` (the first from then on), else the latest. `cursor` is the
-/// `next` of the page before, and `since` the `head` of a live tail's last answer.
+/// `next` of the page before, `since` the `head` of a live tail's last answer, and `opened` the `at` of its first.
 pub(super) async fn find(console: &Console, values: &Question) -> Result<Listing, ConsoleError> {
     let (filter, cursor) = (ContentFilter::new(values.text("filter")), Cursor::of(values, "cursor")?);
     let (order, bounds) = match values.text("by") {
         Some("id") => {
             let _place = console.readers.place().await;
             let found = by_id(console, values.text("topic"), values.need("text")?, None).await?;
-            return Ok(Listing::whole(
-                found.iter().map(|found| Line::new(&found.broker, &found.message)).collect(),
-            ));
+            let rows = found.iter().map(|found| Line::new(&found.broker, &found.message)).collect();
+            let down = if found.is_none() { down_brokers(console).await } else { Vec::new() };
+            return Ok(Listing::whole(rows, Late::missing(&down)));
         }
         Some("key") => {
             return listing::by_key(console, values.need("topic")?, values.need("text")?, &filter).await;
@@ -35,7 +36,10 @@ pub(super) async fn find(console: &Console, values: &Question) -> Result<Listing
             let time = values.number("time")?.ok_or(ConsoleError::Value { name: "time" })?;
             (Order::Earliest, Bounds { time: Some(time), from: cursor, ..Bounds::default() })
         }
-        _ => (Order::Latest, Bounds { time: None, from: Cursor::of(values, "since")?, to: cursor }),
+        _ => {
+            let (time, from) = (values.number("opened")?, Cursor::of(values, "since")?);
+            (Order::Latest, Bounds { time, from, to: cursor })
+        }
     };
     listing::of_queues(console, values.need("topic")?, (order, &bounds), &filter).await
 }
@@ -159,6 +163,11 @@ pub(super) async fn need(
     id: &str,
     key: Option<&str>,
 ) -> Result<Found, ConsoleError> {
-    let found = by_id(console, Some(topic), id, key).await?;
-    found.ok_or_else(|| ConsoleError::Unknown { what: "message", name: id.to_owned() })
+    if let Some(found) = by_id(console, Some(topic), id, key).await? {
+        return Ok(found);
+    }
+    Err(match down_brokers(console).await {
+        down if down.is_empty() => ConsoleError::Unknown { what: "message", name: id.to_owned() },
+        down => ConsoleError::MessageUnavailable { id: id.to_owned(), down },
+    })
 }

@@ -129,11 +129,21 @@ pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ConsoleError> 
     serde_json::from_slice(body).map_err(|error| ConsoleError::Body(error.to_string()))
 }
 
-/// Every broker name with its master's address, also those that have no master at the moment.
+/// Every broker name with its master's address, also those that have no master at the moment. A name that is down has left the name
+/// servers' lists. They remember it, and so do the console's polls, for when the one that answers first has restarted.
 fn all_brokers(console: &Console, masters: &Masters) -> BTreeMap<String, Option<String>> {
     let view = console.watched.cluster.read().clone();
+    let (masterless, checkup) = (console.directory.masterless(), console.watched.checkup.read().clone());
+    let lost = checkup.iter().flat_map(|checkup| checkup.snapshot.lost_brokers());
     let names = view.brokers.iter().map(|broker| &broker.name).chain(masters.keys());
-    names.map(|name| (name.clone(), masters.get(name).cloned())).collect()
+    names.chain(&masterless).chain(lost).map(|name| (name.clone(), masters.get(name).cloned())).collect()
+}
+
+/// The broker names that have no master now; none if no name server has ever answered.
+async fn down_brokers(console: &Console) -> Vec<String> {
+    let masters = console.directory.latest_masters(&console.session).await;
+    let all = masters.map(|masters| all_brokers(console, &masters)).unwrap_or_default();
+    all.into_iter().filter(|(_, master)| master.is_none()).map(|(name, _)| name).collect()
 }
 
 /// The part of a list that a page shows.

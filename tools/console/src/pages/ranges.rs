@@ -7,6 +7,7 @@ use std::sync::Arc;
 use admin::offsets::{self, PullStatus};
 use admin::{AdminError, session};
 use parking_lot::Mutex;
+use protocol::ResponseCode;
 use protocol::body::{MessageQueue, TopicRouteData};
 use protocol::message::MessageExt;
 
@@ -14,6 +15,7 @@ use crate::answers::{Late, is_silence};
 use crate::console::{Console, ask_all};
 use crate::error::ConsoleError;
 use crate::http::Question;
+use crate::pages::down_brokers;
 
 /// Stands for a queue that a cursor does not know.
 const UNKNOWN: i64 = -1;
@@ -70,14 +72,25 @@ pub(super) struct QueueRange {
     pub offsets: Range<i64>,
 }
 
-/// The route of a topic, from a name server or from the last answer of one.
+/// The route of a topic, from a name server or from the last answer of one. A broker name that is down is in no route, and no server
+/// knows whether it has the topic, so `late` names it.
 pub(super) async fn route(
     console: &Console,
     topic: &str,
     late: &mut Late,
 ) -> Result<Arc<TopicRouteData>, AdminError> {
     let asked = Some(console.session.route(topic));
-    console.answers.routes.ask("The name server", topic, asked, late).await
+    let (route, down) = tokio::join!(
+        console.answers.routes.ask("The name server", topic, asked, late),
+        down_brokers(console)
+    );
+    let route = match route {
+        Err(error) if error.is(ResponseCode::TopicNotExist) && !down.is_empty() => Arc::default(),
+        route => route?,
+    };
+    let reachable = session::reachable(&route);
+    down.iter().filter(|broker| !reachable.contains_key(*broker)).for_each(|broker| late.note(broker, 0));
+    Ok(route)
 }
 
 /// The range of each readable queue, or the error of its broker. A page waits for a silent broker once, not for each of its queues.

@@ -1,7 +1,7 @@
 //! Creates, changes and deletes users and permissions, at every broker name.
 //!
 //! Always true: a change that misses a broker fails and names it, because the user keeps its old rights there. Every change can be
-//! repeated. The console does not lock its own user out.
+//! repeated. The console locks out neither its own user nor that of the brokers.
 
 use admin::AdminError;
 use auth::{Acl, Action, PolicyType, Resource, ResourcePattern, ResourceType};
@@ -15,7 +15,7 @@ use crate::console::{Console, ask_all};
 use crate::error::ConsoleError;
 use crate::pages::all_brokers;
 use crate::pages::topic::Named;
-use crate::pages::users::{Permission, body_or_none};
+use crate::pages::users::{Permission, body_or_none, inner_users};
 use crate::refusal::explained;
 
 /// The new values of a user. An absent one does not change.
@@ -63,8 +63,13 @@ pub(super) async fn create(console: &Console, wanted: Wanted) -> Result<(), Cons
 /// Changes a user at the brokers that have it.
 pub(super) async fn update(console: &Console, wanted: Wanted) -> Result<(), ConsoleError> {
     let info = wanted.info()?;
-    if info.password.is_some() || [wanted.is_super, wanted.is_enabled].contains(&Some(false)) {
+    let takes_rights = [wanted.is_super, wanted.is_enabled].contains(&Some(false));
+    if info.password.is_some() || takes_rights {
         check_not_own(console, &wanted.name)?;
+    }
+    // A new password locks no broker out: brokers also accept the one in their configuration.
+    if takes_rights {
+        check_not_inner(console, &wanted.name).await?;
     }
     let request = about_user(RequestCode::AuthUpdateUser, &wanted.name).with_body(info.encode());
     apply(console, &wanted.name, Where::Known, request).await
@@ -73,6 +78,7 @@ pub(super) async fn update(console: &Console, wanted: Wanted) -> Result<(), Cons
 /// Deletes a user with its permissions.
 pub(super) async fn delete(console: &Console, user: Named) -> Result<(), ConsoleError> {
     check_not_own(console, &user.name)?;
+    check_not_inner(console, &user.name).await?;
     apply(console, &user.name, Where::Known, about_user(RequestCode::AuthDeleteUser, &user.name)).await
 }
 
@@ -82,6 +88,12 @@ fn check_not_own(console: &Console, name: &str) -> Result<(), ConsoleError> {
     } else {
         Ok(())
     }
+}
+
+async fn check_not_inner(console: &Console, name: &str) -> Result<(), ConsoleError> {
+    let brokers = all_brokers(console, &console.directory.listed_masters(&console.session).await?);
+    let broker = inner_users(console, &brokers).await.remove(name);
+    broker.map_or(Ok(()), |broker| Err(ConsoleError::InnerUser { name: name.to_owned(), broker }))
 }
 
 fn about_user(code: RequestCode, name: &str) -> RemotingCommand {

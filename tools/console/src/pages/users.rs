@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use admin::AdminError;
 use admin::session::read_body;
 use auth::PolicyType;
+use diagnostics::Diagnostics;
 use protocol::body::{AclInfo, Body, UserInfo};
 use protocol::{RemotingCommand, RequestCode};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,8 @@ pub(super) struct Page<T> {
     checks: BTreeMap<String, Checks>,
     /// The user that signs the console's requests; empty if there is none.
     console_user: String,
+    /// The users that sign the brokers' own requests.
+    inner_users: BTreeSet<String>,
     #[serde(flatten)]
     content: T,
 }
@@ -93,32 +96,39 @@ pub(super) struct One {
 type Tables = (Vec<UserInfo>, Vec<AclInfo>);
 
 pub(super) async fn list(console: &Console, values: &Question) -> Result<Page<Rows<User>>, ConsoleError> {
-    let Page { checks, console_user, content: (users, late) } = collect(console).await?;
+    let Page { checks, console_user, inner_users, content: (users, late) } = collect(console).await?;
     let found = users.into_values().filter(|user| contains(&user.name, values.text("text")));
-    Ok(Page { checks, console_user, content: Rows { late, ..part_of(found.collect(), values)? } })
+    Ok(Page {
+        checks,
+        console_user,
+        inner_users,
+        content: Rows { late, ..part_of(found.collect(), values)? },
+    })
 }
 
 pub(super) async fn show(console: &Console, name: &str) -> Result<Page<One>, ConsoleError> {
-    let Page { checks, console_user, content: (mut users, late) } = collect(console).await?;
+    let Page { checks, console_user, inner_users, content: (mut users, late) } = collect(console).await?;
     let user = users.remove(name);
     if user.is_none() && late == Late::default() {
         return Err(ConsoleError::Unknown { what: "user", name: name.to_owned() });
     }
-    Ok(Page { checks, console_user, content: One { user, late } })
+    Ok(Page { checks, console_user, inner_users, content: One { user, late } })
 }
 
 /// Asks every broker now: a page about who may do what shows no old state.
 async fn collect(console: &Console) -> Result<Page<(BTreeMap<String, User>, Late)>, ConsoleError> {
     let brokers = all_brokers(console, &*console.directory.masters(&console.session).await?);
-    let answers = ask_all(brokers, |(broker, address)| async move {
+    let inner_users = inner_users(console, &brokers);
+    let answers = ask_all(brokers.clone(), |(broker, address)| async move {
         let Some(address) = address else {
             return (broker.clone(), None, Err(AdminError::BrokerUnknown { broker }));
         };
         let (checks, tables) = tokio::join!(checks_at(console, &address), tables_at(console, &address));
         (broker, checks, tables)
     });
+    let (answers, inner_users) = tokio::join!(answers, inner_users);
     let (mut checks, mut tables, mut late) = (BTreeMap::new(), BTreeMap::new(), Late::default());
-    for (broker, checked, answer) in answers.await {
+    for (broker, checked, answer) in answers {
         match answer {
             Ok(answer) => drop(tables.insert(broker.clone(), answer)),
             Err(error) if is_silence(&error) => late.note(&broker, 0),
@@ -126,7 +136,21 @@ async fn collect(console: &Console) -> Result<Page<(BTreeMap<String, User>, Late
         }
         checks.extend(checked.map(|checked| (broker, checked)));
     }
-    Ok(Page { checks, console_user: console.user.clone(), content: (merged(&tables), late) })
+    let inner_users = inner_users.into_keys().collect();
+    Ok(Page { checks, console_user: console.user.clone(), inner_users, content: (merged(&tables), late) })
+}
+
+/// The users as which masters sign their own requests, each with a broker name that does. RocketMQ's brokers do not tell.
+pub(super) async fn inner_users(
+    console: &Console,
+    brokers: &BTreeMap<String, Option<String>>,
+) -> BTreeMap<String, String> {
+    let users = ask_all(brokers.clone(), |(broker, address)| async move {
+        let request = RemotingCommand::request(RequestCode::GetDiagnostics);
+        let response = console.session.ask(&address?, request).await.ok()?;
+        Some((serde_json::from_slice::<Diagnostics>(&response.body).ok()?.inner_user?, broker))
+    });
+    users.await.into_iter().flatten().collect()
 }
 
 async fn checks_at(console: &Console, address: &str) -> Option<Checks> {

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { form, tell } from "../form.js";
-import { button, heading, missing, pager, search, table, to } from "../parts.js";
+import { button, heading, missing, pager, search, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { count, moment, several } from "../text.js";
 import { download } from "./download.js";
@@ -24,7 +24,7 @@ function everywhere(route) {
         { name: "Consumer group", of: (row) => h("a", { href: to("dead-letters", row.group) }, row.group) },
         { name: "Dead-lettered", kind: "number", of: (row) => count(row.count) },
         { name: "Last message", of: (row) => moment(row.last) },
-      ], rows, "No dead-lettered messages."),
+      ], rows, unless(late, "No dead-lettered messages.")),
       pager(total, Number(now().from), SHOWN, (next) => route.set({ from: next || "" })),
     ],
   };
@@ -41,18 +41,22 @@ function ofGroup(route, group) {
   });
   const all = () => {
     // A second press after an error goes on behind what was sent.
-    let [sent, refused, warning, next] = [0, 0, "", undefined];
+    let [sent, refused, warning, down, next] = [0, 0, "", new Set(), undefined];
     form({
       title: "Resend all", text: `The messages are redelivered to ${group} only, and remain in the dead-letter queue. Resending them again creates duplicates.`, label: "Send all", danger: true,
       run: async () => {
         do {
           const done = await order("dead-letters/send-again", { group, next });
           [sent, refused, warning, next] = [sent + done.sent, refused + done.refused, done.warning ?? warning, done.next];
+          done.down.forEach((broker) => down.add(broker));
           tell(`${several(sent, "message")} resent. ${warning} `, next ? undefined : { href: to("group", group), text: "View group" });
         } while (next);
-        if (refused) {
-          const summary = `${several(sent, "message")} resent, ${count(refused)} refused: ${warning}`;
-          [sent, refused, warning] = [0, 0, ""];
+        if (refused || down.size) {
+          const summary = [
+            `${several(sent, "message")} resent${refused ? `, ${count(refused)} refused: ${warning}` : ""}.`,
+            down.size ? `None were resent from a broker that is down: ${[...down].join(", ")}.` : "",
+          ].join(" ");
+          [sent, refused, warning, down] = [0, 0, "", new Set()];
           throw new Error(summary);
         }
       },
@@ -66,7 +70,7 @@ function ofGroup(route, group) {
         rows.length > 0 && button("Download", () => download(`dead-letters-${group}`, `all dead letters of ${group}`, { topic })),
         route.mayChange && rows.length > 0 && button("Resend all", all, "primary")),
       missing(late),
-      lines(rows, route.mayChange ? [{ name: "", kind: "act", of: (row) => button("Resend", () => again(row), "quiet") }] : []),
+      lines(rows, route.mayChange ? [{ name: "", kind: "act", of: (row) => button("Resend", () => again(row), "quiet") }] : [], unless(late, undefined)),
       list.steps({ rows, ...page }),
     ],
   };

@@ -2,7 +2,7 @@
 // Delayed messages and retries that are not due yet.
 
 import { h } from "../dom.js";
-import { facts, filtered, heading, missing, search, table, to, unless } from "../parts.js";
+import { clipped, facts, filtered, heading, missing, search, table, to, unless } from "../parts.js";
 import { ask } from "../server.js";
 import { bytes, count, moment, span } from "../text.js";
 import { pageOf, steps } from "./messages.js";
@@ -30,7 +30,7 @@ const COLUMNS = [
   { name: "In", kind: "number", of: (row) => (row.due_ms > Date.now() ? span(row.due_ms - Date.now()) : "due") },
   { name: "Topic", of: destination },
   { name: "Delay", kind: "wide", of: (row) => (row.level ? `level ${row.level}` : "timer") },
-  { name: "Tag", kind: "wide", of: (row) => row.tag },
+  { name: "Tag", kind: "wide", of: (row) => clipped(row.tag) },
   { name: "Keys", kind: "body preview wide", of: (row) => row.keys },
   { name: "Size", kind: "number wide", of: (row) => bytes(row.size) },
   { name: "Stored", kind: "wide", of: (row) => moment(row.stored_ms) },

@@ -16,19 +16,22 @@ const BYTES_MAX = 256 * 1024 * 1024;
  */
 async function save(name, selection, isCancelled) {
   const parts = [];
+  let missing;
   let [count, size, cursor, until] = [0, 0, undefined, undefined];
   do {
-    /** @type {{lines: string, count: number, next: any, until: any}} */
+    /** @type {{lines: string, count: number, next: any, until: any, late: import("../parts.js").Late}} */
     const part = await ask("download", { ...selection, cursor, until });
     if (isCancelled()) return;
     parts.push(new Blob([part.lines]));
     [count, size, cursor, until] = [count + part.count, size + parts[parts.length - 1].size, part.next, part.until];
+    missing = Object.keys(part.late).filter((broker) => part.late[broker] === 0);
     if (size > BYTES_MAX) throw new Error(`The messages have more than ${bytes(BYTES_MAX)}. Choose a later time or a filter, or use mqadmin tail --json.`);
     tell(`${several(count, "message")}, ${bytes(size)}${cursor ? " so far…" : "."}`);
   } while (cursor);
   const href = URL.createObjectURL(new Blob(parts, { type: "application/x-ndjson" }));
   h("a", { href, download: `${name}.jsonl` }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60000);
+  if (missing.length) throw new Error(`The file has ${several(count, "message")}, but none of a broker that is down: ${missing.join(", ")}.`);
 }
 
 /**

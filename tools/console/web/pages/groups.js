@@ -2,6 +2,7 @@
 
 import { sketch } from "../chart.js";
 import { h } from "../dom.js";
+import { COLOURS } from "../findings.js";
 import { changes, form, perBroker, tell } from "../form.js";
 import { button, choice, filtered, heading, lag, missing, pager, search, state, table, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
@@ -32,8 +33,11 @@ export function edit(route, known) {
   });
 }
 
-/** What an operator should see first of a group. */
-function standing({ is_enabled: isEnabled, seen }) {
+/** What an operator should see first of a group: the doctor's worst error or warning, if it has one. */
+function standing({ name, is_enabled: isEnabled, seen, finding }) {
+  if (finding && finding.severity !== "note") {
+    return h("a", { href: to("group", name), title: finding.summary }, state(COLOURS[finding.severity], finding.rule.replaceAll("-", " ")));
+  }
   if (!isEnabled) return state("warn", "disabled");
   if (!seen || seen.members === null) return "";
   if (seen.members === 0) return seen.lag > 0 ? state("bad", "no consumers") : state("calm", "offline");

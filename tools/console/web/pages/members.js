@@ -2,12 +2,12 @@
 // The members of a consumer group, each with its own subscriptions, and the topics on which they disagree.
 
 import { h } from "../dom.js";
-import { state, table, to } from "../parts.js";
+import { bounded, state, table, to } from "../parts.js";
 import { count, several } from "../text.js";
 
 /**
  * @typedef {{id: string, address: string, language: string, library: string | null, is_grpc: boolean}} Client
- * @typedef {Client & {pops: boolean, queues: number | null, subscriptions: Record<string, string> | null, differs: boolean}} Member
+ * @typedef {Client & {pops: boolean, queues: number | null, subscriptions: Record<string, string> | null, is_silent: boolean, differs: boolean}} Member
  * @typedef {{filter: string | null, clients: string[]}} Variant
  * @typedef {{model: string, members: Member[], differences: {topic: string, variants: Variant[]}[]}} Members
  */
@@ -23,10 +23,11 @@ export const library = (client) => `${[client.language.toLowerCase(), client.lib
 
 /** @param {Member} member */
 function subscriptions(member) {
+  if (member.is_silent) return state("warn", "the client does not respond");
   if (!member.subscriptions) return h("span", { class: "dim" }, "not reported by the client");
   const all = Object.entries(member.subscriptions);
   return [
-    all.map(([topic, filter]) => h("div", {}, h("a", { href: to("topic", topic) }, topic), " ", h("code", {}, filter))),
+    all.map(([topic, filter]) => bounded(h("a", { href: to("topic", topic) }, topic), " ", h("code", {}, filter))),
     !all.length && h("div", { class: "dim" }, "none"),
     member.differs && state("bad", "differs"),
   ];
@@ -35,7 +36,7 @@ function subscriptions(member) {
 /** @param {Variant} variant */
 function variant({ filter, clients }) {
   const more = clients.length > NAMED_MAX ? ` and ${several(clients.length - NAMED_MAX, "other")}` : "";
-  return h("div", {}, filter === null ? "not subscribed" : h("code", {}, filter), ` – ${clients.slice(0, NAMED_MAX).join(", ")}${more}`);
+  return bounded(filter === null ? "not subscribed" : h("code", {}, filter), ` – ${clients.slice(0, NAMED_MAX).join(", ")}${more}`);
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { indented, isJson } from "../indent.js";
-import { button, facts, heading, missing, section, state, table, to } from "../parts.js";
+import { bounded, button, clipped, facts, heading, missing, section, state, table, to } from "../parts.js";
 import { ask } from "../server.js";
 import { bytes, moment } from "../text.js";
 import { download } from "./download.js";
@@ -26,7 +26,7 @@ function groups(route, found, story) {
   return section("Consumer groups", table([
     { name: "Group", of: (one) => h("a", { href: to("group", one.group) }, one.group) },
     { name: "State", of: (one) => state(WORDS[one.state][0], `${WORDS[one.state][1]}${one.attempt ? ` (attempt ${one.attempt})` : ""}`) },
-    { name: "Evidence", kind: "text", of: (one) => one.detail },
+    { name: "Evidence", kind: "text", of: (one) => bounded(one.detail) },
     ...(route.mayChange ? [{ name: "", kind: "act", of: again }] : []),
   ], story.groups, isDropped ? "No group gets this message." : "No group consumes this topic."));
 }
@@ -47,6 +47,7 @@ export default function message(route) {
     route.refresh();
   };
   const body = (found) => section([`Body, ${bytes(found.size)} `, found.is_text && isJson(found.body) && button(isIndented ? "As stored" : "Indent", turn, "quiet")],
+    found.is_raw && h("p", { class: "late" }, "The body is marked as compressed, but cannot be expanded. These are the stored bytes."),
     h("pre", { tabindex: 0 }, isIndented ? indented(found.body) : found.body),
     !found.is_text && h("p", { class: "dim" }, "The body is not text: these are its bytes in hexadecimal."),
     !found.is_whole && h("p", { class: "dim" }, "Only the beginning of the body is shown. A download has all of it."));
@@ -59,7 +60,7 @@ export default function message(route) {
         button("Download", () => download(found.id, "this message", { topic: found.topic, by: "id", text: found.place }))),
       missing(late),
       story ? h("p", { class: "lead" }, state(...WORDS[story.status]), `: ${story.detail}.`) : h("p", { class: "late" }, `What happened to this message is unknown: ${problem}`),
-      facts({ Id: found.id, Keys: found.keys, Tag: found.tag, "FIFO key": found.properties.__SHARDINGKEY, Stored: moment(found.stored), Due: story?.due_ms && moment(story.due_ms), Retries: found.tries || "" }),
+      facts({ Id: found.id, Keys: found.keys && bounded(found.keys), Tag: clipped(found.tag), "FIFO key": clipped(found.properties.__SHARDINGKEY), Stored: moment(found.stored), Due: story?.due_ms && moment(story.due_ms), Retries: found.tries || "" }),
       story && [groups(route, found, story), history(story)],
       traces?.length > 0 && section("Trace", table([
         { name: "Time", of: (one) => moment(one.at) },
@@ -71,7 +72,7 @@ export default function message(route) {
       ], traces)),
       body(found),
       section("Location", facts({ Topic: found.topic, Broker: found.broker, Queue: `${found.queue}`, Offset: `${found.offset}`, "Born host": found.born_host, "Born time": moment(found.born), "Store host": found.store_host, "Offset message ID": found.place })),
-      section("Properties", table([{ name: "Name", of: ([name]) => name }, { name: "Value", kind: "body", of: ([, value]) => h("span", { style: { "white-space": "pre-wrap" } }, value) }], Object.entries(found.properties))),
+      section("Properties", table([{ name: "Name", of: ([name]) => name }, { name: "Value", kind: "body", of: ([, value]) => bounded(h("span", { style: { "white-space": "pre-wrap" } }, value)) }], Object.entries(found.properties))),
     ],
   };
 }

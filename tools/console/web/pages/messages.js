@@ -1,7 +1,7 @@
 // Finding messages: page by page, by their content, and as they arrive.
 
 import { h } from "../dom.js";
-import { button, choice, filtered, heading, missing, search, state, table, to } from "../parts.js";
+import { button, choice, clipped, filtered, heading, missing, search, state, table, to, unless } from "../parts.js";
 import { ask } from "../server.js";
 import { count, field, moment, several } from "../text.js";
 import { download } from "./download.js";
@@ -17,9 +17,9 @@ export const pageOf = (row) => `${to("message", row.topic, row.place)}${row.id =
 /** The lines of a list of messages. */
 export const lines = (rows, more = [], empty = "No messages found.") => table([
   { name: "Stored", of: (row) => h("a", { href: pageOf(row) }, moment(row.stored)) },
-  { name: "Tag", kind: "wide", of: (row) => row.tag },
-  { name: "Keys", kind: "wide", of: (row) => row.keys },
-  { name: "Body", kind: "body preview", of: (row) => row.preview },
+  { name: "Tag", kind: "wide", of: (row) => clipped(row.tag) },
+  { name: "Keys", kind: "wide", of: (row) => clipped(row.keys) },
+  { name: "Body", kind: "body preview", of: (row) => (row.is_raw ? state("warn", "compressed body cannot be expanded") : row.preview) },
   { name: "Queue", kind: "number wide", of: (row) => `${row.broker} ${row.queue}` },
   { name: "Offset", kind: "number wide", of: (row) => row.offset },
   ...more,
@@ -57,9 +57,9 @@ function tail() {
   return async (selection) => {
     const selected = JSON.stringify(selection);
     const before = last.selected === selected ? last : { rows: [], skipped: 0 };
-    const found = await ask("search", { ...selection, since: before.head });
+    const found = await ask("search", { ...selection, since: before.head, opened: before.opened });
     const skipped = before.head ? before.skipped + found.remaining : 0;
-    last = { ...found, selected, skipped, rows: [...found.rows, ...before.rows].slice(0, TAIL_MAX) };
+    last = { ...found, selected, skipped, opened: before.opened ?? found.at, rows: [...found.rows, ...before.rows].slice(0, TAIL_MAX) };
     return last;
   };
 }
@@ -115,7 +115,7 @@ export default function messages(route) {
           by !== "id" && search(filter, "Filter by body, tag, key or property", (value) => route.set({ filter: value }))),
         missing(found?.late),
         found?.skipped > 0 && h("p", { class: "late" }, `Messages arrive faster than this page reads them: ${count(found.skipped)} skipped. A download has all.`),
-        found ? lines(found.rows, [], found.next && !isLive ? "No match so far. The next page searches further." : undefined) : h("p", { class: "empty" }, prompt),
+        found ? lines(found.rows, [], found.next && !isLive ? "No match so far. The next page searches further." : unless(found.late, undefined)) : h("p", { class: "empty" }, prompt),
         found && !isLive && list.steps(found),
       ];
     },

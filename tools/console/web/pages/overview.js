@@ -32,12 +32,12 @@ function sum(traffic) {
   });
 }
 
-/** The leader's count of messages. It restarts at midnight UTC and with its process, so it is shown with its beginning. */
+/** The leader's count of messages. It restarts at midnight UTC, with its process and at a failover, so it is shown with its beginning. */
 function stored(broker) {
   const leader = broker.replicas.find((replica) => replica.is_leader && replica.booted > 0);
   if (!leader) return "";
   const midnight = leader.seen - (leader.seen % DAY_MS);
-  return `, ${several(leader.put_today, "message")} stored since ${moment(Math.max(leader.booted, midnight))}`;
+  return `, ${several(leader.put_today, "message")} stored${broker.is_raft ? " under this leader" : ""} since ${moment(Math.max(leader.booted, midnight))}`;
 }
 
 /** How much of the leader's log a replica has, as a bar: a full one is in step. */

@@ -92,15 +92,16 @@ export default function user(route) {
     draw: (data) => {
       const known = data.user;
       if (!known) return [heading(name), warnings(data)];
-      const isOwn = name === data.console_user;
+      const [isOwn, isInner] = [name === data.console_user, data.inner_users.includes(name)];
       return [
         heading(name, route.mayChange && [
           button("Add permission", () => grant(), "primary"),
           known.missing_at.length > 0 && button("Create where missing", () => create(route, known)),
-          !isOwn && [button("Edit", () => edit(known)), button("Delete", remove, "danger quiet")],
+          !isOwn && [button("Edit", () => edit(known)), !isInner && button("Delete", remove, "danger quiet")],
         ]),
         warnings(data),
         isOwn && h("p", { class: "empty" }, "The console signs its requests as this user. Use mqadmin to change or delete it."),
+        isInner && h("p", { class: "late" }, "The brokers sign their own requests as this user (innerClientAuthenticationCredentials). The console does not delete, disable or demote it."),
         facts({ Type: type(known), Status: [status(known), differences(known)], Brokers: Object.keys(known.brokers).join(", ") }),
         section("Permissions", table(columns(known), known.permissions, type(known) === "super" ? "A super user may do everything." : "No permissions yet.")),
       ];

@@ -10,7 +10,7 @@ import { ask, order } from "../server.js";
  * @typedef {{resource: string, actions: string[], decision: string, source_ips: string[], is_default: boolean, brokers: string[]}} Permission
  * @typedef {{is_super: boolean, is_enabled: boolean}} Settings
  * @typedef {{name: string, brokers: Record<string, Settings>, missing_at: string[], passwords_differ: boolean, permissions: Permission[]}} User
- * @typedef {{checks: Record<string, string>, console_user: string, late: import("../parts.js").Late}} Cluster
+ * @typedef {{checks: Record<string, string>, console_user: string, inner_users: string[], late: import("../parts.js").Late}} Cluster
  */
 
 const SHOWN = 50;
@@ -113,7 +113,7 @@ export default function users(route) {
       const { text, from } = filtered();
       /** @type {import("../parts.js").Column<User>[]} */
       const columns = [
-        { name: "User", of: (user) => [h("a", { href: to("user", user.name) }, user.name), user.name === data.console_user && h("small", {}, "used by this console")] },
+        { name: "User", of: (user) => [h("a", { href: to("user", user.name) }, user.name), user.name === data.console_user && h("small", {}, "used by this console"), data.inner_users.includes(user.name) && h("small", {}, "used by the brokers")] },
         { name: "Type", of: type },
         { name: "Status", of: (user) => [status(user), differences(user)] },
         { name: "Permissions", kind: "text wide", of: summary },
