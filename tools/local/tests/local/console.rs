@@ -129,6 +129,7 @@ async fn every_page_works_before_and_after_the_leader_is_killed() {
         browser.read("document.querySelector('.progress.leads').closest('tr').querySelector('b').innerText");
     cluster.signal(&leader, Signal::KILL);
     browser.wait_for_text(&format!("took over leadership from {leader}"));
+    browser.wait_for_text("stored under this leader since");
     for (page, text) in [
         ("topics", "orders"),
         ("topic/orders", "billing"),

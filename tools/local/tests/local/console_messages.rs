@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::browser::Browser;
 use crate::servers::Servers;
 
-const ROWS: &str = "document.querySelectorAll('tbody tr').length";
+pub const ROWS: &str = "document.querySelectorAll('tbody tr').length";
 
 /// Two brokers, and a browser in which a user has created the topic `orders` and opened its page.
 fn start() -> (Servers, Browser, String) {
@@ -52,7 +52,7 @@ fn search(browser: &mut Browser, label: &str, text: &str) {
 }
 
 /// The lines of the file that the page's download saves.
-fn download(browser: &mut Browser) -> Vec<Value> {
+pub fn download(browser: &mut Browser) -> Vec<Value> {
     browser.wait_for("(window.saved = undefined, URL.createObjectURL = (file) => { window.saved = file; return location.hash; })");
     browser.wait_for("HTMLAnchorElement.prototype.click = function () { if (!this.download) HTMLElement.prototype.click.call(this); }");
     browser.press("Download");

@@ -1,5 +1,6 @@
 //! The console in a browser, for brokers with users: its pages for them, its own credentials, and its sign-in.
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
@@ -37,7 +38,17 @@ fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
     browser.open(&format!("{home}/user/admin"));
     browser.wait_for_text("broker-a, broker-b");
     assert!(browser.read(&post("user/delete", &json!({"name": "admin"}))).contains("would lose its access"));
+    for (path, change) in
+        [("user/delete", json!({"name": "broker"})), ("user", json!({"name": "broker", "is_enabled": false}))]
+    {
+        let refusal = browser.read(&post(path, &change));
+        assert!(
+            refusal.starts_with("409 ") && refusal.contains("innerClientAuthenticationCredentials"),
+            "{refusal}"
+        );
+    }
     browser.press("Users");
+    browser.wait_for_text("used by the brokers");
     browser.press("New user");
     browser.fill("name", "<b>shop");
     browser.fill("password", "first-secret");
@@ -81,9 +92,16 @@ fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
     submit(&mut browser);
     browser.wait_for("document.title.startsWith('Users') && document.querySelector('tbody') && !document.querySelector('main').innerText.includes('shop')");
 
-    servers.kill("broker-b");
+    servers.end("broker-b", Signal::KILL);
     let partial = browser.read(&post("user/create", &again));
     assert!(partial.contains("failed on broker-b (it was applied on broker-a"), "{partial}");
+    // This console has never seen broker-b.
+    browser.open(&format!("{}/users", servers.console("later", AS_ADMIN)));
+    browser.wait_for_text("broker-b did not respond");
+    for path in ["user", "user/delete"] {
+        let partial = browser.read(&post(path, &again));
+        assert!(partial.contains("failed on broker-b (it was applied on broker-a"), "{partial}");
+    }
     let log = servers.log("console");
     assert!(log.contains("user/create") && !log.contains("-secret"), "{log}");
     assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());

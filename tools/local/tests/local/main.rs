@@ -3,9 +3,13 @@
 mod browser;
 mod console;
 mod console_clients;
+mod console_faults;
 mod console_findings;
 mod console_messages;
 mod console_users;
+mod doctor;
 mod mqlocal;
+#[path = "../../../admin/tests/commands/ports.rs"]
+mod ports;
 mod reference;
 mod servers;

@@ -1,11 +1,13 @@
-//! A name server, and classic masters and consoles with settings of a test's choice.
+//! A name server, and brokers and consoles with settings of a test's choice.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 const STARTUP_MAX: Duration = Duration::from_secs(60);
@@ -14,14 +16,14 @@ const STARTUP_MAX: Duration = Duration::from_secs(60);
 pub struct Servers {
     pub directory: TempDir,
     pub name_server: String,
-    children: Vec<(String, Child)>,
+    children: BTreeMap<String, (Command, Child)>,
 }
 
 impl Servers {
     pub fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let settings = format!("kvConfigPath={}", directory.path().join("kv.json").display());
-        let mut servers = Self { directory, name_server: String::new(), children: Vec::new() };
+        let mut servers = Self { directory, name_server: String::new(), children: BTreeMap::new() };
         servers.name_server = servers.run("namesrv", "namesrv", &settings, "boot success").to_string();
         servers
     }
@@ -40,11 +42,35 @@ impl Servers {
         format!("http://{}/#", self.run("console", name, &settings, "The console is at"))
     }
 
-    /// Kills a server.
-    pub fn kill(&mut self, name: &str) {
-        let (_, child) = self.children.iter_mut().find(|(known, _)| known == name).unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+    /// Sends a signal to a server.
+    pub fn signal(&self, name: &str, signal: Signal) {
+        kill_process(Pid::from_child(&self.children[name].1), signal).unwrap();
+    }
+
+    /// The same, and waits for its end.
+    pub fn end(&mut self, name: &str, signal: Signal) {
+        self.signal(name, signal);
+        self.children.get_mut(name).unwrap().1.wait().unwrap();
+    }
+
+    /// Starts a broker process that has ended. It keeps its address if its settings have a `listenPort`.
+    pub fn start_again(&mut self, name: &str) {
+        let log = File::create(self.file(name, "log")).unwrap();
+        let (command, child) = self.children.get_mut(name).unwrap();
+        *child = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        self.wait_for(name, "boot success");
+    }
+
+    /// Whether a command of `mqadmin` succeeded, and its output.
+    pub fn mqadmin(&self, line: &str) -> (bool, String) {
+        let words: Vec<String> =
+            line.split(' ').chain(["-n", &self.name_server]).map(str::to_owned).collect();
+        // It has a runtime of its own, which cannot run on a thread of the test's.
+        let run = std::thread::spawn(move || {
+            let mut out = Vec::new();
+            (admin::run(&words, &mut out) == ExitCode::SUCCESS, String::from_utf8(out).unwrap())
+        });
+        run.join().unwrap()
     }
 
     /// What a server has printed and logged.
@@ -56,19 +82,29 @@ impl Servers {
         self.directory.path().join(format!("{name}.{extension}"))
     }
 
-    /// Starts a server, and returns the first address in the line that has `ready`.
-    fn run(&mut self, role: &str, name: &str, settings: &str, ready: &str) -> SocketAddr {
-        let config = self.file(name, "conf");
-        std::fs::write(&config, format!("bindAddress=127.0.0.1\nlistenPort=0\n{settings}\n")).unwrap();
-        let log = File::create(self.file(name, "log")).unwrap();
+    /// Starts a process with a configuration file for each of `settings`.
+    pub fn spawn(&mut self, role: &str, name: &str, settings: &[String]) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_mqlocal"));
-        command
-            .args([role, "-c"])
-            .arg(config)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log);
-        self.children.push((name.to_owned(), command.spawn().unwrap()));
+        command.arg(role);
+        for (number, settings) in settings.iter().enumerate() {
+            let config = self.file(name, &format!("{number}.conf"));
+            let port = if settings.contains("listenPort=") { "" } else { "listenPort=0\n" };
+            std::fs::write(&config, format!("bindAddress=127.0.0.1\n{port}{settings}\n")).unwrap();
+            command.arg("-c").arg(config);
+        }
+        let log = File::create(self.file(name, "log")).unwrap();
+        let child =
+            command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        self.children.insert(name.to_owned(), (command, child));
+    }
+
+    fn run(&mut self, role: &str, name: &str, settings: &str, ready: &str) -> SocketAddr {
+        self.spawn(role, name, &[settings.to_owned()]);
+        self.wait_for(name, ready)
+    }
+
+    /// Waits for a line of a server's output that has `ready`, and returns the first address in it.
+    fn wait_for(&self, name: &str, ready: &str) -> SocketAddr {
         let start = Instant::now();
         loop {
             let log = self.log(name);
@@ -85,7 +121,7 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        for (_, child) in &mut self.children {
+        for (_, child) in self.children.values_mut() {
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -59,6 +59,15 @@ async fn a_replica_whose_queues_differ_is_named() {
     assert_names(&cluster.expect("warning", "replica-diverged").await, odd);
 }
 
+/// Ends the hang of a disk when it is dropped. A test that fails could not end otherwise.
+struct Released<'a>(&'a MemDisk);
+
+impl Drop for Released<'_> {
+    fn drop(&mut self) {
+        self.0.hold_syncs(false);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_whose_disk_hangs_is_named() {
     let disks = [(); 3].map(|()| Arc::new(MemDisk::new()));
@@ -67,9 +76,8 @@ async fn a_replica_whose_disk_hangs_is_named() {
             .await;
     let hung = follower(&cluster).await;
     disks[hung].hold_syncs(true);
-    let finding = expect_under_load(&cluster, "disk-slow", 10).await;
-    disks[hung].hold_syncs(false);
-    assert_names(&finding, hung);
+    let _released = Released(&disks[hung]);
+    assert_names(&expect_under_load(&cluster, "disk-slow", 10).await, hung);
 }
 
 /// Forwards connections. While `is_slow`, it passes 64 KiB towards the server every three seconds, which is longer than a leader

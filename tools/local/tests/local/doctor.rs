@@ -1,0 +1,141 @@
+//! `mqadmin doctor` beside processes that are killed and restarted.
+
+use std::time::{Duration, Instant};
+
+use client::{Client, ClientConfig, Message, Producer, ProducerConfig};
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::ports::free_port;
+use crate::servers::Servers;
+
+/// How long a test waits for a condition.
+const WAIT_MAX: Duration = Duration::from_secs(120);
+/// The doctor's patience, in seconds.
+const PATIENCE: u32 = 8;
+/// The state of this machine's disk is no subject of these tests.
+const OF_THE_MACHINE: [&str; 4] = ["disk-filling", "disk-full", "disk-slow", "machine-unhealthy"];
+
+fn findings(servers: &Servers) -> Vec<Value> {
+    let (_, out) = servers.mqadmin(&format!("doctor --json -p {PATIENCE}"));
+    let lines = out.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    lines.filter(|line| line["rule"].as_str().is_some_and(|rule| !OF_THE_MACHINE.contains(&rule))).collect()
+}
+
+fn is_alarm(finding: &&Value) -> bool {
+    finding["severity"] != "note"
+}
+
+/// Asks the doctor until its findings are the awaited ones.
+fn until(servers: &Servers, mut is_awaited: impl FnMut(&[Value]) -> bool) {
+    let began = Instant::now();
+    loop {
+        let findings = findings(servers);
+        if is_awaited(&findings) {
+            return;
+        }
+        assert!(began.elapsed() < WAIT_MAX, "{findings:#?}");
+        std::thread::sleep(Duration::from_millis(250));
+    }
+}
+
+/// For how many seconds the findings of this severity say that a replica has been down.
+fn down_for(findings: &[Value], severity: &str) -> Option<u32> {
+    let down = findings.iter().filter(|one| one["rule"] == "replica-down" && one["severity"] == severity);
+    down.filter_map(|one| one["summary"].as_str()?.split(' ').nth(2)?.parse().ok()).max()
+}
+
+#[test]
+fn a_broker_that_keeps_crashing_is_flapping_and_one_that_keeps_being_restarted_is_not() {
+    let mut servers = Servers::start();
+    servers.broker("broker-a", &format!("brokerIP1=127.0.0.1\nlistenPort={}", free_port()));
+    for signal in [Signal::TERM, Signal::KILL] {
+        assert!(findings(&servers).iter().all(|one| one["rule"] != "broker-flapping"));
+        for _ in 0..3 {
+            until(&servers, |findings| findings.iter().all(|one| one["rule"] == "broker-flapping"));
+            servers.end("broker-a", signal);
+            servers.start_again("broker-a");
+        }
+    }
+    until(&servers, |findings| {
+        matches!(findings, [one] if one["rule"] == "broker-flapping" && one["severity"] == "warning"
+            && one["broker"] == "broker-a" && one["summary"].as_str().unwrap().starts_with("dropped out 3 times"))
+    });
+}
+
+/// Starts the processes n0, n1 and n2, each with a replica of broker-a and one of broker-b.
+fn start_two_groups(servers: &mut Servers) {
+    let peers = || [0, 1, 2].map(|number| format!("n{number}-127.0.0.1:{}", free_port())).join(";");
+    let groups = [("broker-a", peers()), ("broker-b", peers())];
+    for node in ["n0", "n1", "n2"] {
+        let settings = groups.iter().map(|(name, peers)| {
+            let store = servers.directory.path().join(format!("{name}-{node}"));
+            format!(
+                "brokerName={name}\nnamesrvAddr={}\nstorePathRootDir={}\nbrokerIP1=127.0.0.1\nlistenPort={}\ngrpcServerPort=0\n\
+                 enableDLegerCommitLog=true\ndLegerGroup={name}\ndLegerPeers={peers}\ndLegerSelfId={node}\n\
+                 handOverWaitTimeSeconds=600\nmappedFileSizeCommitLog=8388608\n\
+                 diskSpaceWarningLevelRatio=99\nraftElectionTimeoutMin=1000\nraftElectionTimeoutMax=2000",
+                servers.name_server,
+                store.display(),
+                free_port()
+            )
+        });
+        servers.spawn("broker", node, &settings.collect::<Vec<_>>());
+    }
+}
+
+/// The process that leads broker-a and not broker-b. If one leads both, it is asked to give broker-b away.
+fn leader_of_one_group(servers: &Servers) -> Option<String> {
+    let (_, out) = servers.mqadmin("raftStatus -c DefaultCluster --json");
+    let all: Vec<Value> = out.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let leader = |group: &str| all.iter().find(|one| one["group"] == group && one["ready"] == true);
+    let (of_a, of_b) = (leader("broker-a").filter(|_| all.len() == 6)?, leader("broker-b")?);
+    if of_a["node"] == of_b["node"] {
+        servers.mqadmin(&format!("transferLeader -b {}", of_b["brokerAddr"].as_str()?));
+        return None;
+    }
+    of_a["node"].as_str().map(str::to_owned)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_process_that_waits_for_producers_at_its_restart_is_a_note_and_a_killed_one_a_warning() {
+    let mut servers = Servers::start();
+    start_two_groups(&mut servers);
+    until(&servers, |findings| findings.is_empty() && leader_of_one_group(&servers).is_some());
+    assert!(servers.mqadmin("updateTopic -c DefaultCluster -t orders").0);
+    let heartbeat = Duration::from_millis(300);
+    let client =
+        Client::start(ClientConfig { heartbeat, ..ClientConfig::new(&servers.name_server) }).unwrap();
+    let producer = Producer::start(&client, ProducerConfig::new("shop")).unwrap();
+    producer.send(Message::new("orders", "good")).await.unwrap();
+    until(&servers, |_| servers.mqadmin("producerConnection -g shop -t orders").0);
+
+    let mut leader = None;
+    until(&servers, |_| {
+        leader = leader_of_one_group(&servers);
+        leader.is_some()
+    });
+    let leader = &leader.unwrap();
+    // Its replica of broker-b stops at once, and that of broker-a waits until the second signal.
+    let only_notes =
+        |findings: &[Value]| assert!(!findings.iter().any(|one| is_alarm(&one)), "{findings:#?}");
+    servers.signal(leader, Signal::TERM);
+    until(&servers, |findings| {
+        only_notes(findings);
+        down_for(findings, "note") > Some(PATIENCE + 1)
+    });
+    servers.end(leader, Signal::TERM);
+    servers.start_again(leader);
+    until(&servers, |findings| {
+        only_notes(findings);
+        findings.is_empty()
+    });
+
+    // The earlier stop in order is no excuse for it.
+    servers.end(leader, Signal::KILL);
+    until(&servers, |findings| {
+        assert!(down_for(findings, "note") <= Some(PATIENCE), "{findings:#?}");
+        down_for(findings, "warning").is_some()
+    });
+    client.stop().await;
+}
