@@ -67,7 +67,11 @@ fn is_changing(snapshot: &Snapshot) -> bool {
         broker.unreachable.values().any(|failure| failure.kind == FailureKind::Down)
             || (broker.unreachable.is_empty() && (broker.tables.is_none() || !broker.gaps.is_empty()))
     };
-    routes.any(|other| Some(other) != first) || snapshot.brokers.iter().any(is_changing)
+    // Brokers need a moment to notice that a name server has stopped, and only they know since when it is down.
+    let mut failures = snapshot.name_servers.iter().filter_map(|server| server.routes.as_ref().err());
+    failures.any(|failure| failure.kind == FailureKind::Down)
+        || routes.any(|other| Some(other) != first)
+        || snapshot.brokers.iter().any(is_changing)
 }
 
 async fn look(session: &Session, options: &Options) -> Snapshot {
