@@ -4,7 +4,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::sync::Mutex;
 
 /// A port below the range from which the system takes ports for outgoing connections: any connection could take one in that range
-/// while its server is down.
+/// while its server is down. It is also below the ports that `mqlocal --free-ports` takes, and below the servers' defaults.
 ///
 /// A broker also listens on the ports two below and one above. The UDP port of the same number, which this process keeps, says to
 /// tests in other processes that all four are taken.
@@ -15,8 +15,9 @@ pub fn free_port() -> u16 {
         let is_free = (port - 2..port + 2).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
         is_free.then_some((port, socket))
     };
-    let first = (std::process::id() % 1_000) as usize * 4;
-    let (port, socket) = (13_000..29_000).step_by(4).cycle().skip(first).find_map(take).unwrap();
+    let ports = (1_200..5_400).step_by(4);
+    let (first, count) = (std::process::id() as usize % ports.len(), ports.len());
+    let (port, socket) = ports.cycle().skip(first).take(count).find_map(take).expect("a free port");
     TAKEN.lock().unwrap().push(socket);
     port
 }
