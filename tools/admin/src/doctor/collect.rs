@@ -25,15 +25,24 @@ use crate::text::now_millis;
 /// How long a server may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before a cluster that seems to be in a failover is asked again. An election takes less.
-const SECOND_LOOK_AFTER: Duration = Duration::from_millis(600);
+const NEXT_LOOK_AFTER: Duration = Duration::from_millis(600);
+/// The most times that such a cluster is asked.
+const LOOKS_MAX: usize = 5;
 /// How long a broker name is missed if only earlier snapshots know it.
 const MISSED_MS: i64 = 600_000;
 
 /// Asks the cluster. The `previous` snapshot shows which broker names have disappeared, where the name servers do not say so.
 pub async fn collect(session: &Session, options: &Options, previous: Option<&Snapshot>) -> Snapshot {
     let mut snapshot = look(session, options).await;
-    if is_changing(&snapshot) {
-        tokio::time::sleep(SECOND_LOOK_AFTER).await;
+    let mut seen = BTreeSet::new();
+    for looks in 1..LOOKS_MAX {
+        // During a rolling restart each look may catch another server as it stops. One that is down twice is down.
+        let known = seen.len();
+        seen.extend(suspects(&snapshot).cloned());
+        if !is_changing(&snapshot) || (looks > 1 && seen.len() == known) {
+            break;
+        }
+        tokio::time::sleep(NEXT_LOOK_AFTER).await;
         snapshot = look(session, options).await;
     }
     snapshot.lost = lost(&snapshot, previous);
@@ -46,7 +55,10 @@ fn lost(snapshot: &Snapshot, previous: Option<&Snapshot>) -> BTreeMap<String, Lo
     let mut lost: BTreeMap<String, LostBroker> = match previous.filter(|_| reported.is_empty()) {
         None => reported.into_iter().flatten().collect(),
         Some(previous) => {
-            let as_lost = |broker: &Broker| LostBroker { address: broker.address().to_owned(), ago_ms: 0 };
+            let as_lost = |broker: &Broker| LostBroker {
+                address: broker.address().to_owned(),
+                ..LostBroker::default()
+            };
             let listed = previous.brokers.iter().map(|broker| (broker.name.clone(), as_lost(broker)));
             let aged = previous.lost.clone().into_iter().chain(listed).map(|(name, lost)| {
                 (name, LostBroker { ago_ms: lost.ago_ms + snapshot.at_ms - previous.at_ms, ..lost })
@@ -56,6 +68,14 @@ fn lost(snapshot: &Snapshot, previous: Option<&Snapshot>) -> BTreeMap<String, Lo
     };
     snapshot.brokers.iter().for_each(|broker| _ = lost.remove(&broker.name));
     lost
+}
+
+/// The addresses that did not respond, and the broker names whose leader did not.
+fn suspects(snapshot: &Snapshot) -> impl Iterator<Item = &String> {
+    let name_servers = snapshot.name_servers.iter().filter(|server| server.routes.is_err());
+    let names = snapshot.brokers.iter().filter(|broker| broker.tables.is_none() || !broker.gaps.is_empty());
+    let processes = snapshot.brokers.iter().flat_map(|broker| broker.unreachable.keys());
+    name_servers.map(|server| &server.address).chain(names.map(|broker| &broker.name)).chain(processes)
 }
 
 /// Whether the snapshot may have caught a failover, a shutdown or a registration halfway.
