@@ -22,7 +22,7 @@ pub struct Removal {
     /// Broker names whose smallest id is gone.
     pub min_id_changes: Vec<MinIdChange>,
     /// Broker names that are gone although they were not drained, with their last address.
-    pub lost: Vec<(String, String)>,
+    pub lost: Vec<(String, BrokerAddress)>,
 }
 
 impl RouteTable {
@@ -54,7 +54,7 @@ impl RouteTable {
             let Some(live) = self.live.remove(&broker) else { continue };
             removal.connections.push(live.connection);
             if self.is_last_writable(&live.broker_name, &broker) {
-                removal.lost.push((live.broker_name.clone(), broker.address.clone()));
+                removal.lost.push((live.broker_name.clone(), broker.clone()));
             }
             removal.min_id_changes.extend(self.remove_address(&live.broker_name, &broker));
             removal.gone.push(broker);

@@ -263,6 +263,8 @@ facts! {
 
     /// A broker name whose last process left a name server while it still took messages.
     LostBroker {
+        /// Its cluster; empty if that is not known.
+        cluster: String,
         /// That process.
         address: String,
         /// The time since then.

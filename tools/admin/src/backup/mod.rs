@@ -72,16 +72,13 @@ async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(String, Option<String>)
         let local = broker.broker_addrs.into_iter().filter(|(_, address)| is_local(address));
         (broker.broker_name, local.min_by_key(|(id, _)| *id != MASTER_ID).map(|(_, address)| address))
     });
-    let mut brokers: Vec<_> = brokers.collect();
-    for (name, lost) in call.session.lost_brokers().await? {
-        if is_local(&lost.address) {
-            brokers.push((name, None));
-        } else {
-            // The name server does not say which cluster it belonged to.
-            crate::warn(&format!("{name} is down, last seen at {}; it is not in this backup", lost.address));
-        }
-    }
-    Ok(brokers)
+    let lost = call
+        .session
+        .lost_brokers()
+        .await?
+        .into_iter()
+        .filter(|(_, lost)| lost.cluster == call.given.need("c"));
+    Ok(brokers.chain(lost.map(|(name, _)| (name, None))).collect())
 }
 
 /// Makes the backup in a new directory, and returns what to show.
