@@ -104,7 +104,7 @@ impl OffsetRequests {
     /// not show that: the consumers of a new group begin one after the other.
     fn is_added_queue(&self, group: &str, topic: &str, queue: u32) -> Result<bool, BrokerError> {
         for (&older, &offset) in self.offsets.of(group, topic).range(..queue) {
-            if self.stood_before(topic, older, offset, queue)? {
+            if self.stood_before(topic, older, offset, queue)? == Some(true) {
                 return Ok(true);
             }
         }
@@ -115,19 +115,30 @@ impl OffsetRequests {
     fn note_added_queues(&self, group: &str, topic: &str, older: u32, offset: i64) {
         let queues = self.topics.get(topic).map_or(0, |topic| topic.read_queues());
         let known = self.offsets.of(group, topic);
-        for added in (older + 1..queues).filter(|queue| !known.contains_key(queue)) {
-            // A queue that cannot be read fails its own query.
-            if self.stood_before(topic, older, offset, added).unwrap_or(false) {
-                self.offsets.note_old(group, topic, added, signed(self.store.min_offset(topic, added)));
+        for added in (older + 1..queues).rev().filter(|queue| !known.contains_key(queue)) {
+            match self.stood_before(topic, older, offset, added) {
+                Ok(Some(true)) => {
+                    self.offsets.note_old(group, topic, added, signed(self.store.min_offset(topic, added)))
+                }
+                // Queues are added at the end, so those before this one are no newer.
+                Ok(Some(false)) => return,
+                // A queue that cannot be read fails its own query.
+                Ok(None) | Err(_) => {}
             }
         }
     }
 
-    /// Whether the queue `older` had reached `offset` before `added` got its first message.
-    fn stood_before(&self, topic: &str, older: u32, offset: i64, added: u32) -> Result<bool, BrokerError> {
-        let Some(added) = self.store.find_queue(topic, added) else { return Ok(false) };
-        let Some(first) = added.unit(added.min_offset())? else { return Ok(false) };
-        Ok(unsigned(offset) <= self.store.queue_end_at(topic, older, first.physical_offset)?)
+    /// Whether the queue `older` had reached `offset` before `added` got its first message; `None` if it has none.
+    fn stood_before(
+        &self,
+        topic: &str,
+        older: u32,
+        offset: i64,
+        added: u32,
+    ) -> Result<Option<bool>, BrokerError> {
+        let Some(added) = self.store.find_queue(topic, added) else { return Ok(None) };
+        let Some(first) = added.unit(added.min_offset())? else { return Ok(None) };
+        Ok(Some(unsigned(offset) <= self.store.queue_end_at(topic, older, first.physical_offset)?))
     }
 
     /// Whether a request sets an offset back.

@@ -96,7 +96,7 @@ async fn an_added_queue_begins_at_its_first_message_also_after_another_member_ha
 
 #[tokio::test(start_paused = true)]
 async fn a_group_without_offsets_pops_every_message_since_the_log_has_lost_its_end() {
-    let (world, broker, client) = World::serving(&[]).await;
+    let (mut world, broker, client) = World::serving(&[]).await;
     fill_old_queue(&broker, &client, 0).await;
     client.consume("c1", "Ahead", "TopicA", "*").await;
     broker.stop().await.expect("it stops");
@@ -107,7 +107,13 @@ async fn a_group_without_offsets_pops_every_message_since_the_log_has_lost_its_e
     for body in ["x", "y", "z"] {
         client.send("TopicA", 0, body, "").await;
     }
-    assert_eq!(pop_from_end(&world, &client, ANY).await, ["x", "y", "z"]);
+    for _ in 0..3 {
+        client.send("TopicA", 0, "w", "").await;
+    }
+    // The queue has passed the offset that showed the loss, and a kill must not hide it.
+    world.kill(broker).await;
+    let (broker, client) = (world.start(&[]).await, world.client());
+    assert_eq!(pop_from_end(&world, &client, ANY).await, ["x", "y", "z", "w", "w", "w"]);
     broker.stop().await.expect("it stops");
 }
 

@@ -174,6 +174,24 @@ async fn a_lagging_slave_that_takes_over_skips_no_new_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_is_founded_on_a_slaves_store_continues_its_idle_queues_and_moves_no_consumer() {
+    let peers = format!("n0-127.0.0.1:{}", free_port());
+    let keys = alone(&peers);
+    let served = start(&keys[..3]).await;
+    send(&served.client(), 3, "old").await;
+    let as_slave = [&keys[..3], &[("brokerRole", "SLAVE"), ("brokerId", "1")]].concat();
+    let slave = start_in(&served.stop().await, &as_slave).await;
+    slave.broker.parts().store.note_given_out(vec![("TopicA".into(), 1, 100)]).expect("noted");
+    let served = start_in(&slave.stop().await, &keys).await;
+    let client = served.client();
+    until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
+    assert_eq!(client.send("TopicA", 1, "new", "").await.offset, 100);
+    send(&client, 10, "new").await;
+    assert_eq!(new_from(&client, "G", 8).await, 5);
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_master_notices_a_snapshot_of_its_last_run_that_was_copied_over_its_files() {
     let directory = Arc::new(TempDir::new().expect("a directory"));
     let served = start_in(&directory, &[]).await;

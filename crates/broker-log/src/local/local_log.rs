@@ -1,5 +1,6 @@
 //! The log of a broker that keeps its own: messages go to the store, changes of tables to their files.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Debug, Formatter};
 use std::sync::{Arc, OnceLock};
 
@@ -107,6 +108,7 @@ impl LocalLog {
         };
         let stamp = Stamp { at_ms: log.runtime.unix_ms(), term: 0 };
         let mut changes = log.owner.founding_changes(stamp);
+        let founding = changes.len();
         // A slave's offsets are those of its master, whose log may well be ahead.
         if log.is_leader() {
             if log.owner.has_lagged(&log.store) {
@@ -119,9 +121,13 @@ impl LocalLog {
         }
         match log.files.change_now(&changes, &log.effects()) {
             // A broker starts on a full disk too, so that an operator can make room on it.
-            Ok(()) | Err(LogError::File(_)) => Ok(Arc::new(log)),
-            Err(error) => Err(error.into()),
+            Ok(()) | Err(LogError::File(_)) => {}
+            Err(error) => return Err(error.into()),
         }
+        if let Err(error) = log.write_tables_of(&changes[founding..]) {
+            tracing::warn!(%error, "failed to save the corrected offsets; a crash would undo the corrections");
+        }
+        Ok(Arc::new(log))
     }
 
     /// Records a loss if this master starts on a copy of a store: the original may have gone on after the copy was made. A slave
@@ -134,13 +140,18 @@ impl LocalLog {
             tracing::warn!("the store is a copy; consumers that have read past its end will be moved back");
             let changes = self.owner.entries_lost(Loss::Restore, &self.store, self.group_version());
             let applied = self.files.change_now(&changes, &self.effects());
-            let write = |()| changes.iter().try_for_each(|change| self.files.write_now(change.table));
-            if let Err(error) = applied.and_then(write) {
+            if let Err(error) = applied.and_then(|()| self.write_tables_of(&changes)) {
                 return tracing::warn!(%error, "failed to record the restore; the next startup will retry");
             }
         }
         self.origin_disk.get_or_init(|| disk);
         self.renew_origin();
+    }
+
+    /// Makes corrections durable before the first request: after a kill, new messages would hide the reason for them.
+    fn write_tables_of(&self, changes: &[Change]) -> Result<(), LogError> {
+        let tables: BTreeSet<_> = changes.iter().map(|change| change.table).collect();
+        tables.into_iter().try_for_each(|table| self.files.write_now(table))
     }
 
     /// Makes all copies of the store that exist now differ from it.

@@ -299,7 +299,7 @@ fn inherit(
     if end > 0 {
         StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
         owner.store_opened(&classic, StoreOrigin::Classic)?;
-        if is_copy(&**disk, &config.root_dir()) || classic.has_pending_gaps() || owner.has_lagged(&classic) {
+        if classic.settle_gaps()? || is_copy(&**disk, &config.root_dir()) || owner.has_lagged(&classic) {
             tracing::warn!(
                 "consumers may have read past the end of this store; those that have will be moved back"
             );

@@ -34,9 +34,14 @@ impl MessageStore {
         self.find_queue(topic, queue_id).map_or(0, |queue| queue.next_offset())
     }
 
-    /// Whether that holds for any queue of a classic store. A group that is founded on the store leaves no such gaps.
-    pub fn has_pending_gaps(&self) -> bool {
-        !self.state.queues.all(|queue| queue.is_lost(queue.max_offset() + 1)).is_empty()
+    /// Prepares a classic store for a group, which does not know such offsets: a queue without messages ends at its next offset
+    /// from now on, as if they had expired. Returns whether a queue with messages has yet to leave a gap.
+    pub fn settle_gaps(&self) -> Result<bool, StoreError> {
+        let pending = self.state.queues.all(|queue| queue.is_lost(queue.max_offset() + 1));
+        let (empty, filled): (Vec<_>, Vec<_>) =
+            pending.iter().partition(|queue| queue.min_offset() == queue.max_offset());
+        empty.iter().try_for_each(|queue| queue.set_end(queue.next_offset()))?;
+        Ok(!filled.is_empty())
     }
 
     /// The end that a queue had when the log ended at `position`.

@@ -9,6 +9,7 @@
 //! log up to that moment. Otherwise a slave that takes over would skip messages that it never received.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +25,7 @@ use super::log_match_check::have_parted;
 use super::master_queue_ends::MasterQueueEnds;
 use crate::local::LocalLog;
 use crate::local::state_files::SyncedTable;
-use crate::state::TableFile;
+use crate::state::{TableFile, TableId};
 
 /// Source: RocketMQ 4.9.7 `BrokerController.handleSlaveSynchronize`.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -63,6 +64,8 @@ struct Missing;
 pub(super) struct StateSync {
     log: Arc<LocalLog>,
     client: RemotingClient,
+    /// Whether the master lacked messages of this slave in the last round.
+    was_lost: AtomicBool,
 }
 
 impl StateSync {
@@ -70,7 +73,7 @@ impl StateSync {
     pub(super) fn start(tasks: &Tasks, log: &Arc<LocalLog>, address: watch::Receiver<Option<String>>) {
         let client =
             RemotingClient::new(log.config.get().client_config(), log.network.clone(), Arc::new(Nothing));
-        let sync = Self { log: Arc::clone(log), client };
+        let sync = Self { log: Arc::clone(log), client, was_lost: AtomicBool::new(false) };
         tasks.spawn("state sync", move |shutdown| async move { sync.run(address, shutdown).await });
     }
 
@@ -121,11 +124,18 @@ impl StateSync {
             }
             return false;
         };
+        if self.was_lost.swap(has_lost_messages, Relaxed) < has_lost_messages {
+            tracing::warn!(
+                master,
+                "the master lacks this slave's last message; keeping this slave's topics, groups and offsets"
+            );
+        }
         let (mut is_whole, mut tables) = (true, Vec::new());
         for table in self.log.files.synced_tables() {
             is_whole &= self.give_own_changes(master, table, has_lost_messages, fetched).await.is_ok();
-            // A master that returns on an empty disk must not wipe the only copy of its tables.
-            if has_lost_messages || (table.follows_log && fetched.is_some()) {
+            // A master that returns on an empty disk must not wipe the only copy of its tables. It still revokes access.
+            let is_kept = has_lost_messages && !matches!(table.id, TableId::Users | TableId::Policies);
+            if is_kept || (table.follows_log && fetched.is_some()) {
                 continue;
             }
             match self.fetch(master, table, is_news).await {
