@@ -11,6 +11,7 @@ use std::sync::Arc;
 use store::StoreError;
 use timer::TimerError;
 
+use crate::config::queue_mapping::MappingError;
 use crate::log::{ForeignStore, LogError, OperationError};
 
 /// Why a request was refused, or why the broker cannot start.
@@ -34,6 +35,15 @@ pub enum BrokerError {
     SettingUnknown { key: String, similar: Option<&'static str> },
     #[error("invalid topic attribute {attribute:?}: {reason}")]
     Attribute { attribute: String, reason: String },
+    #[error("static topic {topic} is refused: {source}")]
+    StaticTopic { topic: String, source: MappingError },
+    #[error("logical queue {queue} of static topic {topic} is not on this broker; refresh the route")]
+    LogicalQueueElsewhere { topic: String, queue: i32 },
+    #[error(
+        "{}: static topic {topic} is refused: {source}. Delete it with RocketMQ, or remove this file on all brokers to serve all static topics as ordinary ones",
+        .path.display()
+    )]
+    MappingFile { path: PathBuf, topic: String, source: MappingError },
     #[error("{0}")]
     Message(#[from] MessageError),
 
@@ -312,6 +322,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::Parameter { .. }
             | BrokerError::SettingUnknown { .. }
             | BrokerError::Attribute { .. }
+            | BrokerError::StaticTopic { .. }
             | BrokerError::QueueIllegal { .. }
             | BrokerError::SystemTopic { .. } => Self::InvalidParameter,
             BrokerError::Message(_)
@@ -336,6 +347,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::ConfigKeyForbidden { .. }
             | BrokerError::ConfigKeyNeedsFile { .. } => Self::NoPermission,
             BrokerError::TopicUnknown { .. } | BrokerError::AdminTopicUnknown { .. } => Self::TopicNotExist,
+            BrokerError::LogicalQueueElsewhere { .. } => Self::NotLeaderForQueue,
             BrokerError::Opening | BrokerError::NotReady { .. } => Self::ServiceNotAvailable,
             BrokerError::Log(error) => log_code(error),
             BrokerError::Store(error) => store_code(error),
@@ -378,6 +390,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::AuthRequest { .. }
             | BrokerError::Daemon(_)
             | BrokerError::Disk(_)
+            | BrokerError::MappingFile { .. }
             | BrokerError::Timers(_)
             | BrokerError::TableFile { .. }
             | BrokerError::ConfigDirectory { .. }
@@ -394,6 +407,11 @@ impl From<&BrokerError> for ResponseCode {
 }
 
 impl BrokerError {
+    /// The refusal of a static topic.
+    pub(crate) fn static_topic(topic: &str, source: MappingError) -> Self {
+        Self::StaticTopic { topic: topic.chars().take(255).collect(), source }
+    }
+
     /// Whether this is a fault of the broker, and not of the request.
     pub(crate) fn is_fault(&self) -> bool {
         let is_of_store = |error: &StoreError| store_code(error) == ResponseCode::SystemError;

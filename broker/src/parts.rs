@@ -32,7 +32,7 @@ use crate::shared_config::SharedConfig;
 use crate::state::{Table, Tables};
 use crate::stats::Stats;
 use crate::timer::{TimerFeature, TimerProgress};
-use crate::topic::{RegistrationBarrier, TopicTable, TopicWriter};
+use crate::topic::{MappingFile, RegistrationBarrier, TopicTable, TopicWriter};
 use crate::transaction::{Questions, Resumed, TransactionFeature, TransactionTable, Transactions};
 
 /// The most consumer offsets.
@@ -169,7 +169,9 @@ impl BrokerParts {
         let Start { config, config_file, disk, runtime, network } = start;
         let keys = &config.broker;
         let (topics_max, groups_max) = (keys.topics_max, keys.groups_max);
-        let topics = Arc::new(TopicTable::new(topics_max));
+        let mapping_file =
+            Arc::new(MappingFile::new(Arc::clone(&disk), &config, Arc::clone(&identity.broker)));
+        let topics = Arc::new(TopicTable::with_mappings(topics_max, mapping_file.read()?));
         let groups = Arc::new(GroupTable::new(groups_max));
         let offsets = Arc::new(OffsetTable::new(OFFSETS_MAX));
         let delays = Arc::new(DelayProgress::default());
@@ -278,7 +280,9 @@ impl BrokerParts {
         let asked = guard.clone().map(|guard| guard as _);
         let questions =
             Questions::new(Arc::clone(&clients), Arc::clone(&transaction_table), Arc::clone(&writer), asked);
+        mapping_file.write(&topics);
         let topic_writer = TopicWriter {
+            mapping_file,
             table: Arc::clone(&topics),
             log: Arc::clone(&log),
             store: Arc::clone(&store),

@@ -478,6 +478,7 @@ impl Sender {
             broker_name: Some(queue.broker_name.as_str().into()),
         };
         let code = if outgoing.is_batch { RequestCode::SendBatchMessage } else { RequestCode::SendMessageV2 };
-        RemotingCommand::request_with(code, &header).with_body(outgoing.body.clone())
+        // Of a static topic this client knows the physical queues, not the logical ones.
+        RemotingCommand::request_with(code, &header).with_ext("lo", "false").with_body(outgoing.body.clone())
     }
 }

@@ -8,8 +8,9 @@ use protocol::body::{
     TopicConfigAndQueueMapping, TopicFilterType, TopicList,
 };
 use protocol::header::{CreateTopicRequestHeader, DeleteTopicRequestHeader, GetTopicConfigRequestHeader};
-use protocol::{RequestCode, topic};
+use protocol::{RequestCode, json, topic};
 
+use crate::config::queue_mapping::{MappingError, QueueMapping};
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success};
@@ -22,6 +23,8 @@ pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
     vec![
         Row::new(Code::UpdateAndCreateTopic, Change, Run::waits(parts, update)),
         Row::new(Code::UpdateAndCreateTopicList, Change, Run::waits(parts, update_list))
+            .audited(header_and_body),
+        Row::new(Code::UpdateAndCreateStaticTopic, Change, Run::waits(parts, update_static))
             .audited(header_and_body),
         Row::new(Code::DeleteTopicInBroker, Change, Run::waits(parts, delete)),
         Row::new(Code::CleanUnusedTopic, Change, Run::waits(parts, delete_unused)),
@@ -37,20 +40,38 @@ async fn update(parts: Arc<BrokerParts>, request: Request) -> Answer {
     let header: CreateTopicRequestHeader = request.header()?;
     let changes = attributes::parse(header.attributes.as_deref().unwrap_or_default())?;
     let known = parts.topics.get(&header.topic);
-    let config = TopicConfig {
+    let attributes = attributes::alter(known.as_ref().map(|topic| &topic.config.attributes), &changes)?;
+    parts.topic_writer.put(vec![TopicConfig { attributes, ..config_of(&header)? }]).await?;
+    Ok(success())
+}
+
+/// UPDATE_AND_CREATE_STATIC_TOPIC.
+async fn update_static(parts: Arc<BrokerParts>, request: Request) -> Answer {
+    let header: CreateTopicRequestHeader = request.header()?;
+    let detail = json::parse(request.body())?;
+    let mapping = match detail.get("bname").and_then(json::Value::as_str) {
+        Some(name) if name == &*parts.identity.broker => QueueMapping::from_detail(&detail),
+        Some(name) => Err(MappingError::OtherBroker(name.chars().take(64).collect())),
+        None => Err(MappingError::Malformed("bname")),
+    };
+    let mapping = mapping.map_err(|source| BrokerError::static_topic(&header.topic, source))?;
+    parts.topic_writer.put_static(config_of(&header)?, mapping, header.force == Some(true)).await?;
+    Ok(success())
+}
+
+/// The topic that a request describes, without attributes.
+fn config_of(header: &CreateTopicRequestHeader) -> Result<TopicConfig, BrokerError> {
+    Ok(TopicConfig {
         topic_filter_type: filter_type(&header.topic_filter_type)?,
         topic_sys_flag: header.topic_sys_flag,
         order: header.order,
-        attributes: attributes::alter(known.as_ref().map(|topic| &topic.config.attributes), &changes)?,
         ..TopicConfig::new(
             header.topic.as_str(),
             header.read_queue_nums,
             header.write_queue_nums,
             header.perm,
         )
-    };
-    parts.topic_writer.put(vec![config]).await?;
-    Ok(success())
+    })
 }
 
 /// UPDATE_AND_CREATE_TOPIC_LIST.
@@ -109,7 +130,7 @@ fn get(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
     let config = &topic.config;
     let body = TopicConfigAndQueueMapping {
         attributes: config.attributes.clone(),
-        mapping_detail: None,
+        mapping_detail: topic.mapping().map(|mapping| mapping.detail(topic.name(), &parts.identity.broker)),
         order: config.order,
         perm: config.perm,
         read_queue_nums: config.read_queue_nums,

@@ -40,7 +40,7 @@ pub(super) fn rows(service: &Arc<OffsetRequests>) -> Vec<Row> {
 /// and the first one is recent, or if the queue is new to a group that consumes the topic. Otherwise the client decides where to begin.
 fn query(service: &Arc<OffsetRequests>, request: &Request) -> Answer {
     let header: QueryConsumerOffsetRequestHeader = request.header()?;
-    let queue = queue_id(header.queue_id)?;
+    let queue = queue_id(service.topics.queue_of(&request.command, &header.topic, header.queue_id)?)?;
     let may_begin = header.set_zero_if_not_found != Some(false);
     let offset = match service.offsets.get(&header.consumer_group, &header.topic, queue) {
         Some(offset) => {
@@ -141,9 +141,16 @@ impl OffsetRequests {
         Ok(Some(unsigned(offset) <= self.store.queue_end_at(topic, older, first.physical_offset)?))
     }
 
+    /// The header of an update, with the id of the physical queue.
+    fn update_of(&self, request: &Request) -> Result<UpdateConsumerOffsetRequestHeader, BrokerError> {
+        let mut header: UpdateConsumerOffsetRequestHeader = request.header()?;
+        header.queue_id = self.topics.queue_of(&request.command, &header.topic, header.queue_id)?;
+        Ok(header)
+    }
+
     /// Whether a request sets an offset back.
     fn goes_back(&self, request: &Request) -> bool {
-        request.header::<UpdateConsumerOffsetRequestHeader>().is_ok_and(|header| {
+        self.update_of(request).is_ok_and(|header| {
             let queue = u32::try_from(header.queue_id).unwrap_or_default();
             let before = header.commit_offset.saturating_add(1);
             self.offsets.knows_newer(&header.consumer_group, &header.topic, queue, before)
@@ -152,7 +159,7 @@ impl OffsetRequests {
 
     /// Notes an offset, if it is valid.
     fn note(&self, request: &Request, note: impl FnOnce(Consumer<'_>, i64)) -> Result<(), BrokerError> {
-        let header: UpdateConsumerOffsetRequestHeader = request.header()?;
+        let header = self.update_of(request)?;
         let group = self.groups.get(&header.consumer_group);
         group
             .ok_or_else(|| BrokerError::GroupUnknown { group: header.consumer_group.as_str().to_owned() })?;

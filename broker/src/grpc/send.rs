@@ -146,7 +146,11 @@ fn command_of<'r>(
         reconsume_times: Some(0),
         ..SendMessageView::default()
     };
-    let (ext_fields, body) = (header.to_fields(), std::mem::take(&mut message.body));
+    let (mut ext_fields, body) = (header.to_fields(), std::mem::take(&mut message.body));
+    if queue_id >= 0 {
+        // Of a static topic the endpoint knows the physical queues, not the logical ones.
+        ext_fields.insert("lo", "false");
+    }
     let command =
         RemotingCommand { ext_fields, body, ..RemotingCommand::request(RequestCode::SendMessageV2) };
     Ok((command, entry.broker.name(), kind))

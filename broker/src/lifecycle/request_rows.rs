@@ -139,6 +139,7 @@ fn puller(parts: &BrokerParts) -> Arc<Puller> {
 
 fn queries(parts: &BrokerParts) -> Arc<MessageQueries> {
     Arc::new(MessageQueries {
+        topics: Arc::clone(&parts.topics),
         store: Arc::clone(&parts.store),
         clients: Arc::clone(&parts.clients),
         config: Arc::clone(&parts.config),

@@ -17,19 +17,24 @@ pub(super) fn rows(puller: &Arc<Puller>) -> Vec<Row> {
         let there = Arc::clone(puller);
         Row::new(code, Access::Read, Run::replies(puller, pull))
             .served_by_followers_if(move |request| {
-                request
-                    .header::<PullMessageRequestHeader>()
-                    .is_ok_and(|header| there.has(&header, &request.caller))
+                header_of(&there, request).is_ok_and(|header| there.has(&header, &request.caller))
             })
             .held(|request| request.time("suspendTimeoutMillis"))
     };
     vec![row(RequestCode::PullMessage), row(RequestCode::LitePullMessage)]
 }
 
+/// The header, with the id of the physical queue.
+fn header_of(puller: &Puller, request: &Request) -> Result<PullMessageRequestHeader, BrokerError> {
+    let mut header: PullMessageRequestHeader = request.header()?;
+    header.queue_id = puller.parts.topics.queue_of(&request.command, &header.topic, header.queue_id)?;
+    Ok(header)
+}
+
 fn pull(puller: &Arc<Puller>, request: Request, reply: Reply) {
-    let mut header: PullMessageRequestHeader = match request.header() {
+    let mut header = match header_of(puller, &request) {
         Ok(header) => header,
-        Err(error) => return reply.answer(Err(error.into())),
+        Err(error) => return reply.answer(Err(error)),
     };
     if request.may_be_old() {
         // The consumer sends its offset again with the next pull.

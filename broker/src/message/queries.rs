@@ -15,6 +15,7 @@ use crate::client::Clients;
 use crate::config::LiveConfig;
 use crate::error::BrokerError;
 use crate::request::{Access, Answer, Request, Row, Run, queue_id, signed, success, unsigned};
+use crate::topic::TopicTable;
 
 /// The most messages of one answer. Source: RocketMQ `maxMsgsNumBatch`.
 const MESSAGES_MAX: usize = 64;
@@ -28,6 +29,7 @@ const UNITS_MAX: usize = 1_000;
 /// What message queries need.
 pub(crate) struct MessageQueries {
     pub(crate) store: Arc<MessageStore>,
+    pub(crate) topics: Arc<TopicTable>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) config: Arc<LiveConfig>,
 }

@@ -11,6 +11,7 @@ use protocol::header::{
 use store::Boundary;
 
 use super::queries::MessageQueries;
+use crate::error::BrokerError;
 use crate::request::{Access, Answer, Request, Row, Run, queue_id, signed, success};
 
 pub(super) fn rows(queries: &Arc<MessageQueries>) -> Vec<Row> {
@@ -23,17 +24,27 @@ pub(super) fn rows(queries: &Arc<MessageQueries>) -> Vec<Row> {
     ]
 }
 
+fn queue(queries: &MessageQueries, request: &Request, topic: &str, id: i32) -> Result<u32, BrokerError> {
+    queue_id(queries.topics.queue_of(&request.command, topic, id)?)
+}
+
 /// GET_MAX_OFFSET.
 fn max(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let header: GetMaxOffsetRequestHeader = request.header()?;
-    let offset = signed(queries.store.show_max_offset(&header.topic, queue_id(header.queue_id)?)?);
+    let offset = signed(
+        queries
+            .store
+            .show_max_offset(&header.topic, queue(queries, request, &header.topic, header.queue_id)?)?,
+    );
     Ok(success().with_header(&GetMaxOffsetResponseHeader { offset }))
 }
 
 /// GET_MIN_OFFSET.
 fn min(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let header: GetMinOffsetRequestHeader = request.header()?;
-    let offset = signed(queries.store.min_offset(&header.topic, queue_id(header.queue_id)?));
+    let offset = signed(
+        queries.store.min_offset(&header.topic, queue(queries, request, &header.topic, header.queue_id)?),
+    );
     Ok(success().with_header(&GetMinOffsetResponseHeader { offset }))
 }
 
@@ -44,7 +55,7 @@ fn by_time(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
         BoundaryType::Lower => Boundary::Lower,
         BoundaryType::Upper => Boundary::Upper,
     };
-    let queue = queue_id(header.queue_id)?;
+    let queue = queue(queries, request, &header.topic, header.queue_id)?;
     let offset = queries.store.offset_by_time(&header.topic, queue, header.timestamp, boundary)?;
     let offset = signed(offset.min(queries.store.show_max_offset(&header.topic, queue)?));
     Ok(success().with_header(&SearchOffsetResponseHeader { offset }))
@@ -53,6 +64,9 @@ fn by_time(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
 /// GET_EARLIEST_MSG_STORETIME; -1 when the queue is empty.
 fn earliest_time(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let header: GetEarliestMsgStoretimeRequestHeader = request.header()?;
-    let timestamp = queries.store.earliest_time(&header.topic, queue_id(header.queue_id)?)?.unwrap_or(-1);
+    let timestamp = queries
+        .store
+        .earliest_time(&header.topic, queue(queries, request, &header.topic, header.queue_id)?)?
+        .unwrap_or(-1);
     Ok(success().with_header(&GetEarliestMsgStoretimeResponseHeader { timestamp }))
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU32;
 use std::time::Instant;
 
 use bytes::BytesMut;
+use protocol::RemotingCommand;
 use protocol::body::{TopicConfig, TopicFilterType};
 use protocol::header::SendMessageView;
 use protocol::message::{BatchMessage, MessageFields, MessageView, batch_messages, encode_record};
@@ -25,6 +26,7 @@ use super::send_check::Destination;
 use super::send_properties::SendProperties;
 use super::stored_message::{DelayedDestination, MessageWriter, added_properties, build};
 use crate::client::OrderLocks;
+use crate::config::queue_mapping::{QueueMapping, sends_to_logical_queue};
 use crate::config::{Config, LiveConfig};
 use crate::consumer_group::GroupTable;
 use crate::error::BrokerError;
@@ -64,6 +66,8 @@ pub(crate) struct IncomingMessage<'a> {
     pub(crate) retries_max: Option<i32>,
     /// The time of its arrival.
     pub(crate) began: Instant,
+    /// The request that carried it, if one did.
+    pub(crate) command: Option<&'a RemotingCommand>,
 }
 
 /// Why nothing was stored.
@@ -172,7 +176,13 @@ impl<'a> IncomingMessage<'a> {
             born_host: client,
             retries_max: header.max_reconsume_times,
             began,
+            command: None,
         }
+    }
+
+    /// The mapping by which its producer names the queues of this topic, if it is a static one.
+    pub(super) fn mapping<'t>(&self, topic: &'t Topic) -> Option<&'t Arc<QueueMapping>> {
+        topic.mapping().filter(|_| self.command.is_some_and(sends_to_logical_queue))
     }
 }
 

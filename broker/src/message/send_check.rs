@@ -45,6 +45,9 @@ impl Sender {
         }
         let queue = match queue_of_priority(&topic, header.properties) {
             Some(queue) => queue,
+            None if header.queue_id >= 0 && message.mapping(&topic).is_some() => {
+                self.choose_queue(&topic, topic.physical_queue(header.queue_id)?)?
+            }
             None => self.choose_queue(&topic, header.queue_id)?,
         };
         check_size(config, message)?;

@@ -18,6 +18,7 @@ use super::repeated_sends::InProgress;
 use super::reply_message;
 use super::send::{IncomingMessage, NotSent, Prepared, Sender, SentMessage};
 use crate::client::Clients;
+use crate::config::queue_mapping::QueueMapping;
 use crate::error::BrokerError;
 use crate::log::{LogError, on_appended};
 use crate::request::{Access, Reply, Request, Row, Run, success};
@@ -75,11 +76,13 @@ pub(super) fn send(sends: &Arc<SendRequests>, request: Request, reply: Reply) {
         let message = incoming(sends, &request, &header);
         match sends.sender.prepare(&message) {
             Ok(prepared) if prepared.is_deduplicated() => {
-                return dedup_sends::send(sends, prepared, &request.caller, Response::new(&message, reply));
+                let response = Response::new(&message, Some(&prepared), reply);
+                return dedup_sends::send(sends, prepared, &request.caller, response);
             }
             Ok(prepared) => match sends.sender.begin(&prepared, &request.caller, reply.is_oneway()) {
                 Some(sending) => {
-                    return put(&sends.sender, prepared, sending, Response::new(&message, reply));
+                    let response = Response::new(&message, Some(&prepared), reply);
+                    return put(&sends.sender, prepared, sending, response);
                 }
                 None => None,
             },
@@ -103,7 +106,7 @@ async fn send_later(sends: &Arc<SendRequests>, request: Request, reply: Reply, n
         None => sends.sender.prepare(&message).map_err(|not_sent| not_sent.without_topic(header.topic)),
     };
     let (sender, is_oneway) = (&sends.sender, reply.is_oneway());
-    let response = Response::new(&message, reply);
+    let response = Response::new(&message, prepared.as_ref().ok(), reply);
     let begun = match prepared {
         Ok(prepared) if prepared.is_deduplicated() => {
             return dedup_sends::send(sends, prepared, &request.caller, response);
@@ -128,6 +131,7 @@ fn incoming<'a>(
     IncomingMessage {
         is_batch: header.is_batch() || RequestCode::SendBatchMessage == command.code,
         retries_max: header.max_reconsume_times.filter(|_| command.version >= MAX_RECONSUME_VERSION),
+        command: Some(command),
         ..IncomingMessage::new(header, &command.body, caller.address(), now)
     }
 }
@@ -165,14 +169,17 @@ pub(super) struct Response {
     /// A copy: a slice would pin the read buffer.
     unique_key: Option<UniqueKeyText>,
     needs_offset_only: bool,
+    /// Set for a producer that knows logical queues.
+    mapping: Option<Arc<QueueMapping>>,
 }
 
 impl Response {
-    fn new(message: &IncomingMessage<'_>, reply: Reply) -> Self {
+    fn new(message: &IncomingMessage<'_>, prepared: Option<&Prepared>, reply: Reply) -> Self {
         let unique_key = message.properties.unique_key.map(|key| UniqueKeyText::from_slice(key.as_bytes()));
         // The id of a half message is needed to end its transaction.
         let needs_offset_only = reply.is_for_endpoint() && !message.properties.is_transaction;
-        Self { reply, unique_key, needs_offset_only }
+        let mapping = prepared.and_then(|prepared| message.mapping(prepared.topic())).cloned();
+        Self { reply, unique_key, needs_offset_only, mapping }
     }
 
     /// Returns false if the client had gone.
@@ -181,6 +188,10 @@ impl Response {
             true
         } else if self.needs_offset_only && sent.is_plain() {
             self.reply.answer_waiting(offset_answer(sent))
+        } else if let Some(logical) = self.mapping.and_then(|mapping| mapping.logical(sent.queue as i32)) {
+            let mut answer = answer(sender, self.unique_key.as_deref(), sent);
+            answer.ext_fields.insert_i64("queueId", logical.into());
+            self.reply.answer_waiting(answer)
         } else {
             answer_sent(sender, self.unique_key.as_deref(), sent, self.reply)
         }

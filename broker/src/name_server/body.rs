@@ -24,6 +24,8 @@ const FEW_TOPICS: usize = 256;
 #[derive(Debug)]
 pub(super) struct RegistrationBody {
     topics: Arc<TopicTable>,
+    /// The broker's name.
+    broker: Arc<str>,
     /// The last body with all topics, and its version.
     last: Mutex<Option<(DataVersion, Arc<OnceCell<Encoded>>)>>,
 }
@@ -46,8 +48,8 @@ pub(super) struct Encoded {
 }
 
 impl RegistrationBody {
-    pub(super) fn new(topics: Arc<TopicTable>) -> Self {
-        Self { topics, last: Mutex::default() }
+    pub(super) fn new(topics: Arc<TopicTable>, broker: Arc<str>) -> Self {
+        Self { topics, broker, last: Mutex::default() }
     }
 
     /// The body with all topics.
@@ -64,7 +66,8 @@ impl RegistrationBody {
             }
             (version, revision, topics.iter().cloned().collect::<Vec<_>>(), Arc::clone(body))
         };
-        let encoding = move || encode(&all, version, standing.permission, revision);
+        let broker = Arc::clone(&self.broker);
+        let encoding = move || encode(&broker, &all, version, standing.permission, revision);
         // 100,000 topics take a second, which a network thread does not have.
         let encoding =
             || async { if revision.is_some() { runtime.blocking(encoding).await } else { encoding() } };
@@ -77,19 +80,29 @@ impl RegistrationBody {
         let changed: Vec<_> = topics.changed_since(since)?.cloned().collect();
         let (version, revision) = (registered_version(topics.version(), standing), topics.revision());
         drop(topics);
-        Some(encode(&changed, version, standing.permission, Some(revision)))
+        Some(encode(&self.broker, &changed, version, standing.permission, Some(revision)))
     }
 }
 
-fn encode(topics: &[Arc<Topic>], version: DataVersion, permission: i32, revision: Option<u64>) -> Encoded {
+fn encode(
+    broker: &str,
+    topics: &[Arc<Topic>],
+    version: DataVersion,
+    permission: i32,
+    revision: Option<u64>,
+) -> Encoded {
     let lowered = |config: &TopicConfig| TopicConfig {
         perm: config.perm & (permission | perm::INHERIT),
         ..config.clone()
     };
     let configs = topics.iter().map(|topic| (topic.name().to_owned(), lowered(&topic.config)));
+    let mapping = |topic: &Arc<Topic>| {
+        topic.mapping().map(|mapping| (topic.name().to_owned(), mapping.info(topic.name(), broker)))
+    };
     let wrapper = TopicConfigAndMappingSerializeWrapper {
         data_version: version,
         topic_config_table: configs.collect(),
+        topic_queue_mapping_info_map: topics.iter().filter_map(mapping).collect(),
         ..TopicConfigAndMappingSerializeWrapper::default()
     };
     let body =

@@ -103,7 +103,7 @@ impl Registrar {
             parts.network.clone(),
             Arc::clone(&lost) as _,
         );
-        let body = RegistrationBody::new(Arc::clone(&parts.topics));
+        let body = RegistrationBody::new(Arc::clone(&parts.topics), Arc::clone(&parts.identity.broker));
         let registrar = Arc::new(Self { parts, client, body, lost });
         for (number, server) in registrar.parts.config.get().name_servers().into_iter().enumerate() {
             let registrar = Arc::clone(&registrar);

@@ -3,36 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use protocol::topic::{DEDUP_WINDOW, MESSAGE_TYPE};
+use protocol::topic::DEDUP_WINDOW;
 
-use crate::config::json_file::MESSAGE_TYPES;
+use crate::config::queue_mapping;
+use crate::config::topic_attributes::{Attribute, window_seconds};
 use crate::error::BrokerError;
 
 /// Attribute → value.
 pub(crate) type Attributes = BTreeMap<String, String>;
-
-/// The allowed values of an attribute.
-enum Allowed {
-    /// One of these words.
-    Words(&'static [&'static str]),
-    /// Hours, or -1 for the broker's own `fileReservedTime`.
-    Hours,
-    /// Seconds up to [`WINDOW_SECONDS_MAX`].
-    Window,
-}
-
-/// The longest dedup window: a week.
-const WINDOW_SECONDS_MAX: i64 = 604_800;
-
-/// Name, allowed values, and whether the value may change later.
-const ATTRIBUTES: [(&str, Allowed, bool); 5] = [
-    (MESSAGE_TYPE, Allowed::Words(MESSAGE_TYPES), true),
-    ("reserve.time", Allowed::Hours, true),
-    (DEDUP_WINDOW, Allowed::Window, true),
-    // RocketMQ also has BatchCQ and COMPACTION. This broker does not support them, and refuses topics that ask for them.
-    ("queue.type", Allowed::Words(&["SimpleCQ"]), false),
-    ("cleanup.policy", Allowed::Words(&["DELETE"]), false),
-];
 
 /// The changes of a request header: `+key=value` sets an attribute, `-key` removes one, separated by commas.
 pub(crate) fn parse(text: &str) -> Result<Attributes, BrokerError> {
@@ -57,27 +35,24 @@ pub(crate) fn alter(known: Option<&Attributes>, changes: &Attributes) -> Result<
     let mut altered = known.cloned().unwrap_or_default();
     for (change, value) in changes {
         let key = change.trim_start_matches(['+', '-']);
-        let (_, allowed, may_change) =
-            ATTRIBUTES.iter().find(|(name, ..)| *name == key).ok_or_else(|| unsupported(key))?;
+        if key == queue_mapping::ATTRIBUTE {
+            // A tool may send back what it has read.
+            if altered.get(key) == Some(value) {
+                continue;
+            }
+            return Err(invalid(key, "only RocketMQ's mqadmin updateStaticTopic sets it"));
+        }
+        let attribute = Attribute::find(key).ok_or_else(|| unsupported(key))?;
         let is_new_value = known.is_some_and(|known| known.get(key).is_some_and(|known| known != value));
-        if is_new_value && !may_change {
+        if is_new_value && !attribute.may_change {
             return Err(invalid(change, "it cannot be changed after the topic was created"));
         }
         if change.starts_with('-') {
             altered.remove(key);
             continue;
         }
-        match allowed {
-            Allowed::Words(words) if !words.contains(&value.as_str()) => {
-                return Err(invalid(value, &format!("{key} must be one of {}", words.join(", "))));
-            }
-            Allowed::Hours if value.parse::<i64>().is_ok_and(|hours| hours >= -1) => {}
-            Allowed::Hours => return Err(invalid(value, "reserve.time must be -1 or a number of hours")),
-            Allowed::Window if window_seconds(value).is_some() => {}
-            Allowed::Window => {
-                return Err(invalid(value, "dedup.window must be 1 to 604800 seconds, or 0 for none"));
-            }
-            Allowed::Words(_) => {}
+        if let Some(reason) = attribute.refusal(value) {
+            return Err(invalid(value, &reason));
         }
         altered.insert(key.to_owned(), value.clone());
     }
@@ -89,10 +64,6 @@ pub(crate) fn dedup_window_ms(attributes: &Attributes) -> Option<i64> {
     window_seconds(attributes.get(DEDUP_WINDOW)?)
         .filter(|seconds| *seconds > 0)
         .map(|seconds| seconds * 1_000)
-}
-
-fn window_seconds(value: &str) -> Option<i64> {
-    value.parse().ok().filter(|seconds| (0..=WINDOW_SECONDS_MAX).contains(seconds))
 }
 
 fn unsupported(key: &str) -> BrokerError {
@@ -131,6 +102,8 @@ mod tests {
         }
         for text in [
             "+color=red",
+            "+static.mapping={}",
+            "-static.mapping",
             "+message.type=ODD",
             "+queue.type=BatchCQ",
             "+cleanup.policy=COMPACTION",

@@ -2,12 +2,14 @@
 
 pub(crate) mod attributes;
 mod auto_create;
+mod mapping_file;
 mod registration_barrier;
 mod system_topics;
 pub(crate) mod table;
 mod writer;
 
 pub(crate) use auto_create::inherit;
+pub(crate) use mapping_file::MappingFile;
 pub(crate) use registration_barrier::RegistrationBarrier;
 pub(crate) use system_topics::{SystemTopicNames, system_topics};
 pub(crate) use table::TopicChange;

@@ -3,19 +3,23 @@
 //! Always true: each change gives the table another version. A replaced topic is a new `Arc`, so that a holder of the old one sees
 //! one consistent configuration. An automatically created topic never replaces an existing one.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use disk::{Bug, planted};
-use parking_lot::{RwLock, RwLockReadGuard};
-use protocol::body::{DataVersion, TopicConfig, TopicConfigSerializeWrapper};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use protocol::body::{
+    DataVersion, TopicConfig, TopicConfigAndMappingSerializeWrapper, TopicConfigSerializeWrapper,
+};
 use protocol::json::Json;
 use protocol::topic::MESSAGE_TYPE;
-use protocol::{RequestCode, perm, topic};
+use protocol::{RemotingCommand, RequestCode, perm, topic};
 use serde::{Deserialize, Serialize};
 
 use super::attributes::dedup_window_ms;
 use crate::config::json_file;
+use crate::config::queue_mapping::{QueueMapping, reads_logical_queue};
+use crate::error::BrokerError;
 use crate::state::{
     Change, Effect, Keep, Stamp, StateError, Table, TableFile, TableId, as_text, decode, next_version,
     pretty, read_file,
@@ -68,11 +72,18 @@ pub struct Topic {
     /// The counters of its messages; set by the first send.
     pub counters: OnceLock<PutCounters>,
     dedup_window_ms: Option<i64>,
+    mapping: Option<Arc<QueueMapping>>,
 }
 
 impl Topic {
     pub(crate) fn new(config: TopicConfig) -> Self {
-        Self { dedup_window_ms: dedup_window_ms(&config.attributes), config, counters: OnceLock::new() }
+        let mapping = QueueMapping::of(&config).map(Arc::new);
+        Self {
+            dedup_window_ms: dedup_window_ms(&config.attributes),
+            mapping,
+            config,
+            counters: OnceLock::new(),
+        }
     }
 
     /// Its name.
@@ -103,6 +114,19 @@ impl Topic {
     /// For how long it stores equal unique keys once, if it does: the attribute `dedup.window`.
     pub(crate) fn dedup_window_ms(&self) -> Option<i64> {
         self.dedup_window_ms
+    }
+
+    /// Its logical queues on this broker, if it is a static topic.
+    pub(crate) fn mapping(&self) -> Option<&Arc<QueueMapping>> {
+        self.mapping.as_ref()
+    }
+
+    /// The queue that a logical queue is here. Any other topic has no ids but those of its queues.
+    pub(crate) fn physical_queue(&self, logical: i32) -> Result<i32, BrokerError> {
+        let Some(mapping) = &self.mapping else { return Ok(logical) };
+        let elsewhere =
+            || BrokerError::LogicalQueueElsewhere { topic: self.name().to_owned(), queue: logical };
+        mapping.queues.get(&logical).copied().ok_or_else(elsewhere)
     }
 
     /// Whether its messages have priorities: the queue of a message says how urgent it is.
@@ -237,12 +261,30 @@ impl From<TopicConfigSerializeWrapper> for Topics {
 pub struct TopicTable {
     topics: RwLock<Topics>,
     limit: usize,
+    /// The static topics of RocketMQ's file, until `topics.json` is loaded.
+    mappings_of_store: Mutex<BTreeMap<String, QueueMapping>>,
 }
 
 impl TopicTable {
     /// An empty table for at most `limit` topics.
     pub fn new(limit: usize) -> Self {
-        Self { topics: RwLock::default(), limit }
+        Self::with_mappings(limit, BTreeMap::new())
+    }
+
+    /// The same for a store with these static topics.
+    pub(crate) fn with_mappings(limit: usize, mappings: BTreeMap<String, QueueMapping>) -> Self {
+        Self { topics: RwLock::default(), limit, mappings_of_store: Mutex::new(mappings) }
+    }
+
+    /// The queue that a request to read, or about offsets, means by this id.
+    pub(crate) fn queue_of(
+        &self,
+        request: &RemotingCommand,
+        topic: &str,
+        id: i32,
+    ) -> Result<i32, BrokerError> {
+        let topic = reads_logical_queue(request).then(|| self.get(topic)).flatten();
+        topic.map_or(Ok(id), |topic| topic.physical_queue(id))
     }
 
     /// A topic.
@@ -261,12 +303,11 @@ impl TopicTable {
     }
 
     /// Replaces all topics; returns whether the version differed.
-    fn replace(&self, text: &[u8]) -> Result<bool, StateError> {
-        let body: TopicConfigSerializeWrapper = read_file(TABLE, text)?;
+    fn replace(&self, body: TopicConfigSerializeWrapper) -> bool {
         let mut topics = self.topics.write();
         let differs = topics.version != body.data_version;
         *topics = Topics { revision: topics.revision + 1, ..body.into() };
-        Ok(differs)
+        differs
     }
 }
 
@@ -305,7 +346,8 @@ impl Table for TopicTable {
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
-        self.replace(snapshot).map(drop)
+        self.replace(read_file(TABLE, snapshot)?);
+        Ok(())
     }
 
     fn new_copy(&self) -> Option<Arc<dyn Table>> {
@@ -348,7 +390,26 @@ impl TableFile for TopicTable {
     }
 
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
-        let differs = self.replace(text)?;
+        let body: TopicConfigAndMappingSerializeWrapper = read_file(TABLE, text)?;
+        let (mut topic_config_table, data_version) = (body.topic_config_table, body.data_version);
+        let mut mappings = std::mem::take(&mut *self.mappings_of_store.lock());
+        // A master of RocketMQ sends its static topics beside the others.
+        for (topic, detail) in body.topic_queue_mapping_detail_map {
+            match QueueMapping::from_detail(&detail) {
+                Ok(mapping) => drop(mappings.insert(topic, mapping)),
+                Err(_) if *self.read().version() == data_version => {}
+                Err(error) => tracing::error!(topic, "a static topic is an ordinary topic here: {error}"),
+            }
+        }
+        for (topic, mapping) in mappings {
+            let is_older = |config: &&mut TopicConfig| {
+                QueueMapping::of(config).is_none_or(|own| own.epoch < mapping.epoch)
+            };
+            if let Some(config) = topic_config_table.get_mut(&topic).filter(is_older) {
+                mapping.put_into(config);
+            }
+        }
+        let differs = self.replace(TopicConfigSerializeWrapper { data_version, topic_config_table });
         // A slave loads its master's text every few seconds.
         if differs || self.read().revision == 1 {
             json_file::invalid_message_types(text)

@@ -9,9 +9,11 @@ use runtime::Runtime;
 use store::MessageStore;
 
 use super::attributes::dedup_window_ms;
+use super::mapping_file::MappingFile;
 use super::registration_barrier::RegistrationBarrier;
 use super::table::{Topic, TopicChange, TopicTable};
 use crate::config::LiveConfig;
+use crate::config::queue_mapping::{self, MappingError, QueueMapping};
 use crate::consumer_offset::OffsetChange;
 use crate::error::BrokerError;
 use crate::log::{BrokerLog, GroupVersion, change, delete_with_notes, fence, stamp_now};
@@ -27,6 +29,7 @@ pub(crate) struct TopicWriter {
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) store: Arc<MessageStore>,
     pub(crate) registration: Arc<RegistrationBarrier>,
+    pub(crate) mapping_file: Arc<MappingFile>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) runtime: Runtime,
 }
@@ -55,6 +58,41 @@ impl TopicWriter {
         // A full table ignores new topics.
         let all_there = names.iter().all(|name| self.table.get(name).is_some());
         if all_there { Ok(()) } else { Err(self.table_full()) }
+    }
+
+    /// Creates or extends a static topic. An existing topic keeps its attributes.
+    pub(crate) async fn put_static(
+        &self,
+        mut config: TopicConfig,
+        mapping: QueueMapping,
+        is_forced: bool,
+    ) -> Result<(), BrokerError> {
+        // A replica of the first release keeps the mapping, but as a leader it would take logical queues for physical ones.
+        self.log.group_version().require(GroupVersion::V2, "a static topic")?;
+        fence(&*self.log).await?;
+        let known = self.table.get(&config.topic_name);
+        let count = || self.table.read().iter().filter(|topic| topic.mapping().is_some()).count();
+        let queues = config.read_queue_nums.max(config.write_queue_nums);
+        let mapping = match known.as_ref().and_then(|topic| topic.mapping()) {
+            _ if mapping.queues.values().any(|physical| *physical >= queues) => {
+                Err(MappingError::Malformed("queueId"))
+            }
+            Some(known) => mapping.after(known, is_forced),
+            None if count() >= queue_mapping::TOPICS_MAX => Err(MappingError::Topics),
+            None => Ok(mapping),
+        };
+        let mapping = mapping.map_err(|source| BrokerError::static_topic(&config.topic_name, source))?;
+        config.attributes = known.map(|topic| topic.config.attributes.clone()).unwrap_or_default();
+        mapping.put_into(&mut config);
+        self.put(vec![config]).await?;
+        self.write_mapping_file().await;
+        Ok(())
+    }
+
+    /// Brings RocketMQ's file of static topics up to date.
+    async fn write_mapping_file(&self) {
+        let (file, topics) = (Arc::clone(&self.mapping_file), Arc::clone(&self.table));
+        self.runtime.blocking(move || file.write(&topics)).await;
     }
 
     /// Creates the topics that are missing; returns when the name servers know them.
@@ -86,7 +124,11 @@ impl TopicWriter {
     pub(crate) async fn delete(&self, name: &str) -> Result<(), BrokerError> {
         topic::validate(name)?;
         self.check_system_topic(name)?;
+        let was_static = self.table.get(name).is_some_and(|topic| topic.mapping().is_some());
         delete_with_notes(&*self.log, &self.deletion(name)).await?;
+        if was_static {
+            self.write_mapping_file().await;
+        }
         self.registration.register().await;
         Ok(())
     }

@@ -32,6 +32,7 @@ mod restarts;
 mod sends;
 mod simulated;
 mod slave_tables;
+mod static_topics;
 mod stores;
 mod support;
 mod timers;

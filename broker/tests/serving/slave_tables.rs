@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use protocol::body::{Body, KVTable, MessageQueue, TopicConfig, TopicConfigSerializeWrapper};
+use protocol::body::{Body, KVTable, MessageQueue, TopicConfig, TopicConfigAndMappingSerializeWrapper};
 use protocol::body::{TopicOffset, TopicStatsTable};
 use protocol::header::{
     GetTopicStatsInfoRequestHeader, RegisterBrokerResponseHeader, UpdateConsumerOffsetRequestHeader,
@@ -49,10 +49,16 @@ impl Master {
         Some(match request.request_code()? {
             RequestCode::GetAllTopicConfig => {
                 let config = |name: &str| (name.to_owned(), TopicConfig::new(name, 1, 1, 6));
-                let topic_config_table = ["T", "U"].map(config).into();
-                done.with_body(
-                    TopicConfigSerializeWrapper { topic_config_table, ..Default::default() }.encode(),
-                )
+                let topic_config_table = ["T", "U", "Static"].map(config).into();
+                let mapping = r#"{"bname":"a","epoch":1,"scope":"s","totalQueues":4,
+                    "hostedQueues":{3:[{"bname":"a","logicOffset":0,"queueId":0,"startOffset":0}]}}"#;
+                let mapping = protocol::json::parse(mapping.as_bytes()).expect("JSON");
+                let topics = TopicConfigAndMappingSerializeWrapper {
+                    topic_config_table,
+                    topic_queue_mapping_detail_map: [("Static".to_owned(), mapping)].into(),
+                    ..Default::default()
+                };
+                done.with_body(topics.encode())
             }
             RequestCode::GetTopicStatsInfo => {
                 let header: GetTopicStatsInfoRequestHeader = request.header().expect("a header");
@@ -110,6 +116,20 @@ impl Handler for Names {
             connection.send(answer.answers(&request));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slave_of_rocketmq_takes_over_its_static_topics() {
+    let world = World::new();
+    let _names = listen(&world, "10.0.0.9:9876", Arc::new(Names { master: Mutex::new("10.0.0.5") }));
+    let _master = listen(&world, "10.0.0.5:10911", Arc::new(Master::default()));
+    let slave = world.start(&SLAVE).await;
+    pass(Duration::from_secs(60)).await;
+    slave.stop().await.expect("it stops");
+    let promoted = world.start(&[]).await;
+    let sent = world.client().send("Static", 3, "next", "").await;
+    assert_eq!((sent.queue, sent.offset), (3, 7));
+    promoted.stop().await.expect("it stops");
 }
 
 #[tokio::test(start_paused = true)]

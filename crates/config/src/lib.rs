@@ -1,4 +1,5 @@
-//! The broker's configuration: RocketMQ's keys, one flat file, several sections.
+//! The broker's configuration: RocketMQ's keys, one flat file, several sections. And the attributes of topics, which
+//! `mqadmin checkMigration` judges by the same rules as the broker.
 //!
 //! A part of the broker. Programs that embed one use `broker::Config`.
 
@@ -11,15 +12,18 @@ pub mod json_file;
 mod live;
 mod load;
 mod peers;
+pub mod queue_mapping;
 mod raft_keys;
 pub mod reachability;
 mod store_keys;
+pub mod topic_attributes;
 
 pub use auth_keys::AuthKeys;
 pub use broker_keys::{BrokerKeys, DefaultMessageType, MetricsExporter};
 pub use delay_levels::{DEFAULT_LEVELS, DelayLevelError, DelayLevels};
 pub use identity::Identity;
 pub use identity::ip_of;
+pub use inert::PROMISES;
 pub use live::LiveConfig;
 pub use load::Config;
 pub use load::hours;

@@ -109,6 +109,11 @@ impl Config {
         daemon::without_secrets(changes, &Self::default().sections())
     }
 
+    /// The value of a key; `None` for a key without effect here.
+    pub fn value(&self, key: &str) -> Option<String> {
+        self.sections().iter().find_map(|section| section.get(key))
+    }
+
     /// Whether a change of this key takes effect without a restart.
     pub fn is_live(&self, key: &str) -> bool {
         self.sections()

@@ -181,16 +181,17 @@ fn request(queue: &MessageQueue, batch: &[Outgoing]) -> Result<RemotingCommand, 
         batch: Some(batch.len() > 1),
         broker_name: Some(queue.broker_name.as_str().into()),
     };
+    // Of a static topic this tool knows the physical queues, not the logical ones.
+    let request = |code, header| {
+        RemotingCommand::request_with::<SendMessageRequestHeader>(code, &header).with_ext("lo", "false")
+    };
     if let [one] = batch {
         let header = header(one.flag, one.sys_flag, &one.properties);
-        return Ok(
-            RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body(one.body.clone())
-        );
+        return Ok(request(RequestCode::SendMessageV2, header).with_body(one.body.clone()));
     }
     let mut body = BytesMut::new();
     for Outgoing { flag, body: one, properties, .. } in batch {
         encode_batch_message(&BatchMessage { flag: *flag, body: one, properties }, &mut body)?;
     }
-    Ok(RemotingCommand::request_with(RequestCode::SendBatchMessage, &header(0, 0, ""))
-        .with_body(body.freeze()))
+    Ok(request(RequestCode::SendBatchMessage, header(0, 0, "")).with_body(body.freeze()))
 }

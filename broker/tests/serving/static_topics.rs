@@ -1,0 +1,272 @@
+//! Static topics: logical queues whose ids differ from those of the physical ones.
+
+use std::path::Path;
+
+use disk::Disk;
+use protocol::body::{Body, RegisterBrokerBody, TopicConfigAndQueueMapping};
+use protocol::json::{self, Json};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
+
+use crate::group_version::{HOLD, finalize};
+use crate::members::voters;
+use crate::support::{
+    Client, NameServer, commit_request, pull_header, pulled, send_request, sent, start, until,
+};
+use crate::trio::Trio;
+
+/// The broker name that clients give logical queues.
+const LOGICAL: &str = "__syslo__global__";
+/// This broker has the logical queues 1 and 4 of six.
+const QUEUES: [i32; 2] = [1, 4];
+const FILE: &str = "config/topicQueueMapping.json";
+
+/// The mapping of the topic `S`, as RocketMQ writes it. The physical queues are numbered in the order of `logical`.
+fn detail(epoch: i64, logical: &[i32]) -> String {
+    let item = |(physical, logical)| {
+        format!(
+            r#"{logical}:[{{"bname":"broker-a","gen":0,"logicOffset":0,"queueId":{physical},"startOffset":0}}]"#
+        )
+    };
+    let queues = logical.iter().enumerate().map(item).collect::<Vec<_>>().join(",");
+    format!(
+        r#"{{"bname":"broker-a","epoch":{epoch},"hostedQueues":{{{queues}}},"scope":"__global__","topic":"S","totalQueues":6}}"#
+    )
+}
+
+fn topic_request(code: RequestCode, topic: &str) -> RemotingCommand {
+    let fields = [
+        ("topic", topic),
+        ("defaultTopic", "TBW102"),
+        ("readQueueNums", "3"),
+        ("writeQueueNums", "3"),
+        ("perm", "6"),
+        ("topicFilterType", "SINGLE_TAG"),
+        ("order", "false"),
+    ];
+    fields
+        .into_iter()
+        .fold(RemotingCommand::request(code), |request, (key, value)| request.with_ext(key, value))
+}
+
+/// The remark of a refusal.
+async fn put(client: &Client, topic: &str, detail: String) -> Result<(), String> {
+    let answer =
+        client.call(topic_request(RequestCode::UpdateAndCreateStaticTopic, topic).with_body(detail)).await;
+    if answer.code == 0 { Ok(()) } else { Err(answer.remark.unwrap_or_default()) }
+}
+
+async fn call(client: &Client, code: RequestCode) -> RemotingCommand {
+    let answer = client.call(topic_request(code, "S")).await;
+    assert_eq!(answer.code, 0, "{:?}", answer.remark);
+    answer
+}
+
+async fn is_static(client: &Client) -> bool {
+    let answer = call(client, RequestCode::GetTopicConfig).await;
+    TopicConfigAndQueueMapping::decode(&answer.body).expect("a topic").mapping_detail.is_some()
+}
+
+async fn logical_bodies(client: &Client, queue: i32) -> Vec<String> {
+    let pull = RemotingCommand::request_with(RequestCode::PullMessage, &pull_header("G", "S", queue, 0));
+    let pulled = pulled(&client.call(pull.with_ext("bname", LOGICAL)).await);
+    pulled.messages.into_iter().map(|message| message.body).collect()
+}
+
+/// The offset in the answer to a question about a logical queue.
+async fn logical_offset(client: &Client, code: RequestCode, queue: i32) -> Option<i64> {
+    let request = topic_request(code, "S").with_ext("consumerGroup", "G").with_ext("bname", LOGICAL);
+    let request =
+        request.with_ext("queueId", &queue.to_string()).with_ext("timestamp", &i64::MAX.to_string());
+    client.call(request).await.ext_fields.get("offset")?.parse().ok()
+}
+
+/// Sends "a" to logical queue 1, "b" and "c" to logical queue 4, and commits offset 1 there.
+async fn fill(client: &Client) {
+    for (queue, body, offset) in [(1, "a", 0), (4, "b", 0), (4, "c", 1)] {
+        let sent = client.send("S", queue, body, "").await;
+        assert_eq!((sent.queue, sent.offset), (queue, offset));
+    }
+    // The pull creates the group.
+    assert_eq!(logical_bodies(client, 1).await, ["a"]);
+    assert_eq!(client.call(commit_request("G", "S", 4, 1).with_ext("bname", LOGICAL)).await.code, 0);
+}
+
+async fn assert_filled(client: &Client) {
+    assert_eq!(logical_offset(client, RequestCode::QueryConsumerOffset, 4).await, Some(1));
+    assert_eq!(logical_offset(client, RequestCode::GetMaxOffset, 1).await, Some(1));
+    assert_eq!(logical_offset(client, RequestCode::GetMaxOffset, 4).await, Some(2));
+    assert_eq!(logical_offset(client, RequestCode::SearchOffsetByTimestamp, 4).await, Some(2));
+    assert_eq!(logical_bodies(client, 1).await, ["a"]);
+    assert_eq!(logical_bodies(client, 4).await, ["b", "c"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logical_queues_are_registered_and_served_and_older_clients_see_the_physical_ones() {
+    let (names, _server, address) = NameServer::listen("127.0.0.1:0");
+    let served = start(&[("namesrvAddr", &address)]).await;
+    let client = served.client();
+    put(&client, "S", detail(7, &QUEUES)).await.expect("created");
+    // rocketmq-streams updates its state topics like ordinary ones.
+    call(&client, RequestCode::UpdateAndCreateTopic).await;
+    let last = names.requests.lock().iter().rfind(|one| RequestCode::RegisterBroker == one.code).cloned();
+    let body = RegisterBrokerBody::decode(&last.expect("a registration").body).expect("a body");
+    assert_eq!(
+        body.topic_config_serialize_wrapper.topic_queue_mapping_info_map["S"].to_json(),
+        r#"{"bname":"broker-a","currIdMap":{"1":0,"4":1},"dirty":false,"epoch":7,"scope":"__global__","topic":"S","totalQueues":6}"#
+    );
+    fill(&client).await;
+    assert_filled(&client).await;
+
+    assert!(ResponseCode::NotLeaderForQueue == client.call(send_request("S", 0, "x", "")).await.code);
+    assert_eq!(logical_offset(&client, RequestCode::GetMaxOffset, 0).await, None);
+    let of_4_9 = RemotingCommand { version: 407, ..send_request("S", 1, "d", "") };
+    for physical in [of_4_9, send_request("S", 1, "e", "").with_ext("lo", "false")] {
+        assert_eq!(sent(&client.call(physical).await).queue, 1);
+    }
+    assert_eq!(client.pull("G", "S", 1, 0).await.bodies(), ["b", "c", "d", "e"]);
+    served.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_static_topic_grows_and_a_remapping_is_refused_in_words() {
+    let trio = Trio::unstarted(&[]);
+    let served = trio.start_classic(0).await;
+    let client = served.client();
+    put(&client, "S", detail(7, &QUEUES)).await.expect("created");
+    fill(&client).await;
+    for (detail, reason) in [
+        (detail(8, &QUEUES).replace("4:[", r#"4:[{"bname":"broker-b"},"#), "remapping is not supported"),
+        (detail(8, &[4, 1]), "remapping is not supported"),
+        (detail(6, &QUEUES), "epoch 6 is older than 7"),
+        (detail(8, &[1, 4, 5, 0]), "no valid queueId"),
+        (detail(8, &QUEUES).replace("broker-a", "broker-b"), "is for broker broker-b"),
+    ] {
+        let said = put(&client, "S", detail).await.expect_err(reason);
+        assert!(said.contains(reason), "{said}");
+    }
+    put(&client, "S", detail(8, &[1, 4, 5])).await.expect("extended");
+    assert_eq!(client.send("S", 5, "f", "").await.queue, 5);
+    assert_filled(&client).await;
+    served.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broker_has_no_more_static_topics_than_name_servers_take() {
+    let trio = Trio::unstarted(&[]);
+    let served = trio.start_classic(0).await;
+    let client = served.client();
+    for number in 0..256 {
+        put(&client, &format!("S{number}"), detail(7, &[])).await.expect("created");
+    }
+    assert!(put(&client, "S", detail(7, &[])).await.expect_err("too many").contains("256 static topics"));
+    put(&client, "S0", detail(8, &QUEUES)).await.expect("extended");
+    served.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn static_topics_come_from_rocketmqs_file_and_go_back_into_it() {
+    let trio = Trio::unstarted(&[]);
+    let (disk, path) = (trio.disk(0), trio.root(0).join(FILE));
+    let served = trio.start_classic(0).await;
+    call(&served.client(), RequestCode::UpdateAndCreateTopic).await;
+    served.stop().await;
+    assert!(!disk.exists(&path), "a store without static topics has no such file");
+
+    write_file(disk, &path, &detail(7, &QUEUES).replace(r#""logicOffset":0"#, r#""logicOffset":10000"#));
+    let refusal = trio.try_start_from(0, &classic_keys(&trio)).await.err().expect("remapped").to_string();
+    assert!(
+        refusal.contains("topicQueueMapping.json: static topic S") && refusal.contains("remapping"),
+        "{refusal}"
+    );
+
+    write_file(disk, &path, &detail(7, &QUEUES));
+    let served = trio.start_classic(0).await;
+    fill(&served.client()).await;
+    put(&served.client(), "S", detail(8, &[1, 4, 5])).await.expect("extended");
+    let file = json::parse(&disk::read_whole(disk, &path).expect("read").expect("a file")).expect("JSON");
+    let item = ["topicQueueMappingInfoMap", "S", "hostedQueues", "5"]
+        .iter()
+        .try_fold(&file, |of, name| of.get(name));
+    assert!(String::from_utf8_lossy(&item.expect("queue 5").to_json()).contains(r#""queueId":2"#));
+    served.stop().await;
+
+    let served = trio.start_classic(0).await;
+    assert_filled(&served.client()).await;
+    call(&served.client(), RequestCode::DeleteTopicInBroker).await;
+    call(&served.client(), RequestCode::UpdateAndCreateTopic).await;
+    served.stop().await;
+    let served = trio.start_classic(0).await;
+    assert!(!is_static(&served.client()).await, "the mapping went with its topic");
+    served.stop().await;
+}
+
+fn write_file(disk: &dyn Disk, path: &Path, detail: &str) {
+    let text = format!(r#"{{"topicQueueMappingInfoMap":{{"S":{detail}}}}}"#);
+    disk::replace_file(disk, path, text.as_bytes()).expect("written");
+}
+
+fn classic_keys(trio: &Trio) -> daemon::Properties {
+    let mut keys = trio.properties(0);
+    keys.insert("enableDLegerCommitLog", "false");
+    keys
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_replica_serves_logical_queues_also_after_a_failover_and_a_power_cut() {
+    let mut trio = Trio::start(&[]).await;
+    let first = trio.leader().await;
+    let follower = trio.client((first + 1) % 3);
+    put(&follower, "S", detail(7, &QUEUES)).await.expect("created");
+    fill(&follower).await;
+    for client in trio.clients() {
+        assert_filled(&client).await;
+    }
+    trio.stop_one(first).await;
+    assert_filled(&trio.client(trio.leader().await)).await;
+    trio.start_again(first).await;
+    trio.cut_power().await;
+    for number in 0..3 {
+        trio.start_again(number).await;
+    }
+    assert_filled(&trio.client(trio.leader().await)).await;
+    trio.stop().await;
+}
+
+/// The tables of the founder reach the others as a snapshot.
+#[tokio::test(start_paused = true)]
+async fn a_group_that_is_founded_on_rocketmqs_store_has_its_static_topics_on_every_replica() {
+    let mut trio = Trio::unstarted(&[]);
+    let served = trio.start_classic(0).await;
+    call(&served.client(), RequestCode::UpdateAndCreateTopic).await;
+    served.client().send("Other", 0, "x", "").await;
+    served.stop().await;
+    write_file(trio.disk(0), &trio.root(0).join(FILE), &detail(7, &QUEUES));
+    for number in 0..3 {
+        trio.start_again(number).await;
+    }
+    fill(&trio.client(trio.leader().await)).await;
+    until("all vote", || voters(&trio, 0) == 3).await;
+    trio.hand_over_to(1).await;
+    trio.stop_one(0).await;
+    assert_filled(&trio.client(trio.leader().await)).await;
+    trio.start_again(0).await;
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_with_a_replica_of_the_first_release_refuses_static_topics_until_it_is_finalized() {
+    let mut trio = Trio::unstarted(&[]);
+    trio.start_again(0).await;
+    trio.start_again(1).await;
+    trio.set(HOLD, "1");
+    trio.start_again(2).await;
+    trio.hand_over_to(0).await;
+    let said = put(&trio.client(0), "S", detail(7, &QUEUES)).await.expect_err("version 1");
+    assert!(said.contains("a static topic") && said.contains("finalizeUpgrade"), "{said}");
+    trio.stop_one(2).await;
+    trio.set(HOLD, "2");
+    trio.start_again(2).await;
+    assert_eq!(finalize(&trio).await.0, 0);
+    put(&trio.client(0), "S", detail(7, &QUEUES)).await.expect("created");
+    trio.stop().await;
+}

@@ -1,0 +1,63 @@
+//! The attributes that a topic can have, and their values. Source: RocketMQ `TopicAttributes`. Pure.
+
+use protocol::topic::{DEDUP_WINDOW, MESSAGE_TYPE};
+
+use crate::json_file::MESSAGE_TYPES;
+
+/// The allowed values of an attribute.
+#[derive(Debug)]
+enum Allowed {
+    /// One of these words.
+    Words(&'static [&'static str]),
+    /// Hours, or -1 for the broker's own `fileReservedTime`.
+    Hours,
+    /// Seconds up to [`WINDOW_SECONDS_MAX`].
+    Window,
+}
+
+/// The longest dedup window: a week.
+const WINDOW_SECONDS_MAX: i64 = 604_800;
+
+/// One attribute.
+#[derive(Debug)]
+pub struct Attribute {
+    name: &'static str,
+    allowed: Allowed,
+    /// Whether its value may change after the topic was created.
+    pub may_change: bool,
+}
+
+static ATTRIBUTES: [Attribute; 5] = [
+    Attribute { name: MESSAGE_TYPE, allowed: Allowed::Words(MESSAGE_TYPES), may_change: true },
+    Attribute { name: "reserve.time", allowed: Allowed::Hours, may_change: true },
+    Attribute { name: DEDUP_WINDOW, allowed: Allowed::Window, may_change: true },
+    // RocketMQ also has BatchCQ and COMPACTION. This broker does not support them, and refuses topics that ask for them.
+    Attribute { name: "queue.type", allowed: Allowed::Words(&["SimpleCQ"]), may_change: false },
+    Attribute { name: "cleanup.policy", allowed: Allowed::Words(&["DELETE"]), may_change: false },
+];
+
+impl Attribute {
+    /// The attribute of this name, if there is one.
+    pub fn find(name: &str) -> Option<&'static Self> {
+        ATTRIBUTES.iter().find(|attribute| attribute.name == name)
+    }
+
+    /// Why it cannot have this value; `None` if it can.
+    pub fn refusal(&self, value: &str) -> Option<String> {
+        let (is_allowed, allowed) = match self.allowed {
+            Allowed::Words(words) => (words.contains(&value), format!("one of {}", words.join(", "))),
+            Allowed::Hours => {
+                (value.parse::<i64>().is_ok_and(|hours| hours >= -1), "-1 or a number of hours".to_owned())
+            }
+            Allowed::Window => {
+                (window_seconds(value).is_some(), format!("1 to {WINDOW_SECONDS_MAX} seconds, or 0 for none"))
+            }
+        };
+        (!is_allowed).then(|| format!("{} must be {allowed}", self.name))
+    }
+}
+
+/// The value of `dedup.window`, if it is valid.
+pub fn window_seconds(value: &str) -> Option<i64> {
+    value.parse().ok().filter(|seconds| (0..=WINDOW_SECONDS_MAX).contains(seconds))
+}
