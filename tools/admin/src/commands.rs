@@ -2,7 +2,7 @@
 
 use crate::call::Command;
 use crate::command::*;
-use crate::{backup, produce, tail};
+use crate::{backup, migration, produce, tail};
 
 /// All commands, in the order in which RocketMQ lists them; Trireme's own stand beside related ones.
 pub(crate) const ALL: &[&Command] = &[
@@ -27,6 +27,7 @@ pub(crate) const ALL: &[&Command] = &[
     &ready::COMMAND,
     &backup::COMMAND,
     &doctor::COMMAND,
+    &migration::COMMAND,
     &broker_status::COMMAND,
     &query_msg_by_id::COMMAND,
     &query_msg_by_key::COMMAND,

@@ -61,10 +61,13 @@ pub(crate) async fn user_groups(
 ) -> Result<SubscriptionGroupWrapper, AdminError> {
     let request = RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig);
     let mut all: SubscriptionGroupWrapper = session.body_of(address, request).await?;
-    let is_system =
-        |name: &str| name.starts_with(topic::SYSTEM_GROUP_PREFIX) || SYSTEM_GROUPS.contains(&name);
-    all.subscription_group_table.retain(|name, _| !is_system(name));
+    all.subscription_group_table.retain(|name, _| !is_system_group(name));
     Ok(all)
+}
+
+/// Whether a broker creates this group for itself or for its tools.
+pub(crate) fn is_system_group(name: &str) -> bool {
+    name.starts_with(topic::SYSTEM_GROUP_PREFIX) || SYSTEM_GROUPS.contains(&name)
 }
 
 /// Writes `content` into the directory that `-f` names, and says so.

@@ -18,6 +18,7 @@ mod help;
 pub mod message_json;
 mod message_text;
 pub mod messages;
+mod migration;
 pub mod offsets;
 mod options;
 mod output;

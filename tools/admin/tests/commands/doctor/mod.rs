@@ -3,6 +3,7 @@
 mod cluster;
 mod grpc_clients;
 mod metadata;
+mod migration;
 mod remoting_clients;
 mod replicas;
 mod servers;

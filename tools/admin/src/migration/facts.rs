@@ -1,0 +1,183 @@
+//! Asks name servers and brokers. Each question that gets no answer becomes a finding.
+
+use std::collections::BTreeMap;
+
+use daemon::Properties;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use protocol::body::{
+    Body, BrokerData, ClusterInfo, ConsumerConnection, KVTable, ProducerTableInfo, SubscriptionGroupWrapper,
+    TopicConfigAndMappingSerializeWrapper,
+};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
+
+use super::finding::{Finding, Level};
+use crate::session::{MASTER_ID, Session};
+use crate::{AdminError, groups, text, topics};
+
+/// How many groups a broker is asked about at a time.
+const GROUPS_AT_ONCE: usize = 8;
+/// Where RocketMQ notes each POP; the cluster's name follows. Source: RocketMQ `PopAckConstants.REVIVE_TOPIC`.
+const REVIVE_TOPIC: &str = "rmq_sys_REVIVE_LOG_";
+
+/// What the processes of one broker name said.
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    pub(super) broker: BrokerData,
+    /// The master first.
+    pub(super) processes: Vec<Process>,
+    /// `None` for a Trireme broker, and without a master that answers.
+    pub(super) tables: Option<Tables>,
+    pub(super) unanswered: Vec<Finding>,
+}
+
+/// One master, slave or replica.
+#[derive(Debug, Default)]
+pub(super) struct Process {
+    pub(super) id: i64,
+    pub(super) address: String,
+    pub(super) version: Option<String>,
+    /// All keys with their values, defaults too.
+    pub(super) keys: Option<Properties>,
+}
+
+/// What the master knows. A part that it did not tell is empty.
+#[derive(Debug, Default)]
+pub(super) struct Tables {
+    pub(super) topics: TopicConfigAndMappingSerializeWrapper,
+    pub(super) groups: SubscriptionGroupWrapper,
+    /// By group; `None` for one without a connected consumer.
+    pub(super) consumers: BTreeMap<String, Option<ConsumerConnection>>,
+    pub(super) producers: ProducerTableInfo,
+    /// Whether its log has a trace of POP.
+    pub(super) has_popped: bool,
+}
+
+impl Facts {
+    /// The keys of the master, or else of another process.
+    pub(super) fn keys(&self) -> Option<&Properties> {
+        self.processes.iter().find_map(|process| process.keys.as_ref())
+    }
+
+    /// The value of one of these keys; empty if there is none.
+    pub(super) fn key(&self, name: &str) -> &str {
+        self.keys().and_then(|keys| keys.get(name)).unwrap_or_default()
+    }
+
+    pub(super) fn master(&self) -> Option<&Process> {
+        self.processes.iter().find(|process| process.id == MASTER_ID)
+    }
+}
+
+impl Process {
+    pub(super) fn is_trireme(&self) -> bool {
+        self.version.as_ref().is_some_and(|version| version.starts_with("Trireme"))
+    }
+}
+
+/// The brokers that any name server knows, by name.
+pub(super) async fn brokers(session: &Session) -> (BTreeMap<String, BrokerData>, Vec<Finding>) {
+    let addresses = match session.name_servers() {
+        Ok(addresses) => addresses,
+        Err(error) => {
+            return (BTreeMap::new(), vec![Finding::new(Level::Unchecked, "cluster", error.to_string())]);
+        }
+    };
+    let (mut brokers, mut unanswered) = (BTreeMap::<String, BrokerData>::new(), Vec::new());
+    let asking = addresses
+        .iter()
+        .map(|address| get::<ClusterInfo>(session, address, RequestCode::GetBrokerClusterInfo));
+    for (address, info) in addresses.iter().zip(join_all(asking).await) {
+        let what = format!("the brokers of name server {address}");
+        for (name, broker) in
+            noted(&mut unanswered, "cluster", &what, info).unwrap_or_default().broker_addr_table
+        {
+            let known = brokers.entry(name).or_insert_with(|| broker.clone());
+            for (id, address) in broker.broker_addrs {
+                if !known.broker_addrs.values().any(|known| *known == address) {
+                    known.broker_addrs.entry(id).or_insert(address);
+                }
+            }
+        }
+    }
+    (brokers, unanswered)
+}
+
+/// Asks all processes of a broker name.
+pub(super) async fn of(session: &Session, broker: BrokerData) -> Facts {
+    let mut facts = Facts::default();
+    for (&id, address) in &broker.broker_addrs {
+        let (runtime, keys) = tokio::join!(
+            get::<KVTable>(session, address, RequestCode::GetBrokerRuntimeInfo),
+            session.ask(address, RemotingCommand::request(RequestCode::GetBrokerConfig)),
+        );
+        let runtime = noted(&mut facts.unanswered, "broker", &format!("the version of {address}"), runtime);
+        let keys = noted(&mut facts.unanswered, "key", &format!("the keys of {address}"), keys);
+        facts.processes.push(Process {
+            id,
+            address: address.clone(),
+            version: runtime.and_then(|mut runtime| runtime.table.remove("brokerVersionDesc")),
+            // RocketMQ does not escape these values, as it would in a file.
+            keys: keys.map(|answer| text::properties(&String::from_utf8_lossy(&answer.body)).collect()),
+        });
+    }
+    match facts.master().map(|master| (master.is_trireme(), master.address.clone())) {
+        Some((true, _)) => {}
+        Some((false, address)) => {
+            facts.tables = Some(tables(session, &address, &broker.cluster, &mut facts.unanswered).await);
+        }
+        None => {
+            let message = "topics, groups and clients: no master is registered; start it, and check again";
+            facts.unanswered.push(Finding::new(Level::Unchecked, "broker", message));
+        }
+    }
+    Facts { broker, ..facts }
+}
+
+async fn tables(session: &Session, address: &str, cluster: &str, unanswered: &mut Vec<Finding>) -> Tables {
+    let (topics, groups, producers) = tokio::join!(
+        get(session, address, RequestCode::GetAllTopicConfig),
+        get(session, address, RequestCode::GetAllSubscriptionGroupConfig),
+        get(session, address, RequestCode::GetAllProducerInfo),
+    );
+    let mut tables = Tables {
+        topics: noted(unanswered, "topic", "the topics", topics).unwrap_or_default(),
+        groups: noted(unanswered, "group", "the consumer groups and their clients", groups)
+            .unwrap_or_default(),
+        producers: noted(unanswered, "client", "the producers", producers).unwrap_or_default(),
+        ..Tables::default()
+    };
+    let consumers_of = async |group: &String| match groups::connection_at(session, address, group).await {
+        Err(error) if error.is(ResponseCode::ConsumerNotOnline) => Ok((group.clone(), None)),
+        answer => answer.map(|connection| (group.clone(), Some(connection))),
+    };
+    let asking = stream::iter(tables.groups.subscription_group_table.keys()).map(consumers_of);
+    let consumers = asking.buffer_unordered(GROUPS_AT_ONCE).try_collect().await;
+    tables.consumers = noted(unanswered, "client", "the consumers", consumers).unwrap_or_default();
+    let revive_topic = format!("{REVIVE_TOPIC}{cluster}");
+    if tables.topics.topic_config_table.contains_key(&revive_topic) {
+        let stats = topics::stats_at(session, address, &revive_topic).await;
+        let queues =
+            noted(unanswered, "client", "whether consumers pop", stats).unwrap_or_default().offset_table;
+        tables.has_popped = queues.values().any(|queue| queue.max_offset > queue.min_offset);
+    }
+    tables
+}
+
+async fn get<B: Body>(session: &Session, address: &str, code: RequestCode) -> Result<B, AdminError> {
+    session.body_of(address, RemotingCommand::request(code)).await
+}
+
+/// The answer, or else a finding about what is missing.
+fn noted<T>(
+    unanswered: &mut Vec<Finding>,
+    subject: &'static str,
+    what: &str,
+    answer: Result<T, AdminError>,
+) -> Option<T> {
+    let note = |error| {
+        let reason = crate::sentence(&anyhow::Error::from(error));
+        unanswered.push(Finding::new(Level::Unchecked, subject, format!("{what}: {reason}")));
+    };
+    answer.map_err(note).ok()
+}

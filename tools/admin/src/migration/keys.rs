@@ -1,0 +1,148 @@
+//! The keys of a RocketMQ broker, judged by the tables with which Trireme's broker reads its file. Pure.
+
+use config::{Config, PROMISES};
+use daemon::{DaemonError, Properties};
+
+use super::facts::Facts;
+use super::finding::{Finding, Level};
+use super::mode::Mode;
+use crate::text;
+
+const ROCKETMQ_DEFAULTS: &str = include_str!("rocketmq_defaults.txt");
+
+/// The findings of all RocketMQ processes of a broker name. One that only some of them have names them.
+pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
+    let theirs = facts.processes.iter().filter(|process| !process.is_trireme());
+    let of_each: Vec<_> = theirs
+        .filter_map(|process| Some((&*process.address, of_process(process.keys.as_ref()?, Mode::of(facts)))))
+        .collect();
+    let mut findings: Vec<&Finding> = Vec::new();
+    for finding in of_each.iter().flat_map(|(_, own)| own) {
+        if !findings.contains(&finding) {
+            findings.push(finding);
+        }
+    }
+    let located = |finding: &Finding| {
+        let at: Vec<_> =
+            of_each.iter().filter(|(_, own)| own.contains(finding)).map(|(address, _)| *address).collect();
+        let place = if at.len() < of_each.len() { format!(" (at {})", at.join(", ")) } else { String::new() };
+        Finding { message: format!("{}{place}", finding.message), ..finding.clone() }
+    };
+    findings.into_iter().map(located).collect()
+}
+
+fn of_process(keys: &Properties, mode: Mode) -> Vec<Finding> {
+    let keys: Properties = keys.iter().filter(|(key, _)| !mode.replaces(key)).collect();
+    let wrong = match Config::parse(&keys) {
+        Ok(_) => Vec::new(),
+        Err(DaemonError::ConfigWrong(wrong)) => wrong,
+        Err(error) => return vec![Finding::new(Level::Unchecked, "key", error.to_string())],
+    };
+    let own = Config::default();
+    let mut findings = Vec::new();
+    let mut add = |level, message| findings.push(Finding::new(level, "key", message));
+    for wrong in &wrong {
+        let setting = shown(&wrong.key, &wrong.value);
+        add(Level::Blocker, format!("{setting} ends Trireme's start (allowed: {})", wrong.allowed));
+    }
+    for (key, value) in keys.iter().filter(|(key, _)| wrong.iter().all(|wrong| wrong.key != *key)) {
+        let mut defaults = text::properties(ROCKETMQ_DEFAULTS).filter(|(known, _)| *known == key);
+        let default = defaults.find(|(_, default)| *default == "*" || default.eq_ignore_ascii_case(value));
+        match (own.value(key), default) {
+            (Some(own), Some((_, default)))
+                if default != "*" && !own.is_empty() && !own.eq_ignore_ascii_case(value) =>
+            {
+                add(
+                    Level::Note,
+                    format!(
+                        "{} is RocketMQ's default; Trireme's is {own}, unless the file sets it",
+                        shown(key, value)
+                    ),
+                );
+            }
+            // Trireme does by itself what an allowed value of a promise asks for.
+            (None, None) if !value.is_empty() && PROMISES.iter().all(|(promise, _)| *promise != key) => {
+                add(Level::Difference, format!("{} has no effect in Trireme", shown(key, value)));
+            }
+            _ => {}
+        }
+    }
+    findings
+}
+
+/// The key with its value, unless that may be a password: any text may be one, and any value of a plug-in's key.
+fn shown(key: &str, value: &str) -> String {
+    let is_rocketmqs = text::properties(ROCKETMQ_DEFAULTS).any(|(known, _)| known == key);
+    if is_rocketmqs && (value.parse::<f64>().is_ok() || value.parse::<bool>().is_ok()) {
+        return format!("{key}={value}");
+    }
+    Config::without_secrets(&Properties::from_iter([(key, value)]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::facts::Process;
+    use super::*;
+
+    fn found(text: &str) -> Vec<(Level, String)> {
+        let findings = of_process(&text::properties(text).collect(), Mode::Classic);
+        findings.into_iter().map(|finding| (finding.level, finding.message)).collect()
+    }
+
+    #[test]
+    fn rocketmqs_defaults_cause_only_notes() {
+        let defaults =
+            ROCKETMQ_DEFAULTS.lines().filter(|line| !line.ends_with('*')).collect::<Vec<_>>().join("\n");
+        let found = found(&defaults);
+        assert!(found.iter().all(|(level, _)| *level == Level::Note), "{found:#?}");
+        assert!(
+            found
+                .iter()
+                .any(|(_, message)| message.starts_with("enablePropertyFilter=false is RocketMQ's default"))
+        );
+    }
+
+    #[test]
+    fn a_key_is_refused_ignored_or_obeyed_as_the_broker_does_it() {
+        let found = found(
+            "enableLmq=true\ntransientStorePoolEnable=true\nfileReservedTime=5\nsendMessageThreadPoolNums=9\nmyKey=1",
+        );
+        let expected = [
+            (
+                Level::Blocker,
+                "enableLmq=true ends Trireme's start (allowed: not supported by this release: remove the key)",
+            ),
+            (Level::Difference, "transientStorePoolEnable=true has no effect in Trireme"),
+            (Level::Difference, "myKey=*** has no effect in Trireme"),
+        ];
+        assert!(
+            found.len() == 3
+                && expected.iter().all(|(level, text)| found.contains(&(*level, (*text).to_owned()))),
+            "{found:#?}"
+        );
+    }
+
+    #[test]
+    fn no_password_is_shown() {
+        let found = found(
+            "objectStoreSecretKey=hunter2\ninitAuthenticationUser={hunter2\ninnerClientAuthenticationCredentials=hunter2",
+        );
+        assert!(
+            !found.is_empty() && found.iter().all(|(_, message)| !message.contains("hunter2")),
+            "{found:#?}"
+        );
+    }
+
+    #[test]
+    fn a_finding_of_one_slave_names_it() {
+        let process = |address: &str, keys| Process {
+            address: address.to_owned(),
+            keys: Some(text::properties(keys).collect()),
+            ..Process::default()
+        };
+        let facts =
+            Facts { processes: vec![process("m:1", "a=1"), process("s:1", "a=1\nb=2")], ..Facts::default() };
+        let messages: Vec<_> = examine(&facts).into_iter().map(|finding| finding.message).collect();
+        assert_eq!(messages, ["a=*** has no effect in Trireme", "b=*** has no effect in Trireme (at s:1)"]);
+    }
+}

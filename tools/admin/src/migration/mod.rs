@@ -1,0 +1,129 @@
+//! `checkMigration`: how each broker of a running RocketMQ cluster moves to Trireme, and what would behave differently. Trireme's own.
+//!
+//! `facts` asks, and the other modules are rules without I/O. Always true: only requests that read are sent, and a question without
+//! an answer is a finding, so that the exit code is 0 only if everything was seen.
+
+mod clients;
+mod facts;
+mod finding;
+mod keys;
+mod mode;
+mod tables;
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, stream};
+
+use self::facts::Facts;
+use self::finding::{Finding, Level};
+use self::mode::Mode;
+use crate::call::{Call, Command};
+use crate::command::doctor::Verdict;
+use crate::options::Opt;
+use crate::output::Shown;
+
+pub(crate) const COMMAND: Command = Command {
+    name: "checkMigration",
+    about: "Show how a running RocketMQ cluster moves to Trireme, and what would differ. Exits with 0 if nothing would, 1 for differences, 2 for blockers or what could not be checked.",
+    options: &[Opt::value("c", "clusterName", "only the brokers of this cluster")],
+    run: |call| Box::pin(run(call)),
+};
+
+/// How many broker names are asked at a time.
+const BROKERS_AT_ONCE: usize = 4;
+/// The most findings of one subject and level that are printed as text for a broker name.
+const PRINTED_MAX: usize = 40;
+
+async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
+    let session = call.session;
+    let (mut brokers, mut findings) = facts::brokers(session).await;
+    if let Some(cluster) = call.given.value("c") {
+        brokers.retain(|_, broker| broker.cluster == cluster);
+    }
+    if brokers.is_empty() {
+        findings.push(Finding::new(Level::Unchecked, "cluster", "no broker was found; check -n and -c"));
+    }
+    print(&mut call, "", &findings)?;
+    let mut all = stream::iter(brokers.into_values())
+        .map(|broker| facts::of(session, broker))
+        .buffered(BROKERS_AT_ONCE);
+    let mut count = 0;
+    while let Some(facts) = all.next().await {
+        let own = examine(&facts);
+        print_broker(&mut call, &facts)?;
+        print(&mut call, &facts.broker.broker_name, &own)?;
+        call.out.heading("\n")?;
+        findings.extend(own);
+        count += 1;
+    }
+    let of = |level| findings.iter().filter(|finding| finding.level == level).count();
+    let (blockers, unchecked, differences) =
+        (of(Level::Blocker), of(Level::Unchecked), of(Level::Difference));
+    let (status, code) = match (blockers, unchecked, differences) {
+        (0, 0, 0) => ("ready", 0),
+        (0, 0, _) => ("differences", 1),
+        (0, _, _) => ("incomplete", 2),
+        _ => ("blocked", 2),
+    };
+    let message = format!(
+        "Broker names: {count}. Blockers: {blockers}. Not checked: {unchecked}. Differences: {differences}."
+    );
+    call.out
+        .show(&format!("{message}\n"), Shown::default().text("status", status).text("message", &message))?;
+    if code == 0 { Ok(()) } else { Err(Verdict(code).into()) }
+}
+
+/// The findings of one broker name, the worst first.
+fn examine(facts: &Facts) -> Vec<Finding> {
+    let mut findings = facts.unanswered.clone();
+    findings.extend(mode::examine(facts));
+    findings.extend(keys::examine(facts));
+    if let Some(tables) = &facts.tables {
+        findings.extend(tables::examine(tables, facts.keys()));
+        findings.extend(clients::examine(tables));
+    }
+    findings.sort_by_key(|finding| finding.level);
+    findings
+}
+
+fn print_broker(call: &mut Call<'_>, facts: &Facts) -> anyhow::Result<()> {
+    let (broker, mode) = (&facts.broker, Mode::of(facts));
+    let mut text = format!("{} in {}: {}\n", broker.broker_name, broker.cluster, mode.name());
+    let mut processes = Vec::new();
+    for process in &facts.processes {
+        let version = process.version.as_deref().unwrap_or("unknown version");
+        text += &format!("  id {} at {}, {version}\n", process.id, process.address);
+        let shown = Shown::default().value("brokerId", &process.id).text("address", &process.address);
+        processes.push(shown.text("version", version));
+    }
+    let steps = mode.steps(facts);
+    for (number, step) in (1..).zip(&steps) {
+        text += &format!("  step {number}: {step}\n");
+    }
+    let shown = Shown::default().text("brokerName", &broker.broker_name).text("cluster", &broker.cluster);
+    let shown = shown.text("mode", mode.name()).list("processes", processes).value("steps", &steps);
+    Ok(call.out.show(&text, shown)?)
+}
+
+fn print(call: &mut Call<'_>, broker: &str, findings: &[Finding]) -> anyhow::Result<()> {
+    let indent = if broker.is_empty() { "" } else { "  " };
+    let mut counts = BTreeMap::<_, usize>::new();
+    for Finding { level, subject, message } in findings {
+        let count = counts.entry((level, subject)).or_default();
+        *count += 1;
+        let line = format!("{indent}{}: {subject}: {message}\n", level.name());
+        let shown = Shown::default().text("brokerName", broker).text("level", level.name());
+        call.out.show(
+            if *count <= PRINTED_MAX { &line } else { "" },
+            shown.text("subject", subject).text("message", message),
+        )?;
+    }
+    for ((level, subject), count) in counts.into_iter().filter(|(_, count)| *count > PRINTED_MAX) {
+        call.out.heading(&format!(
+            "{indent}{}: {subject}: {} more; use --json\n",
+            level.name(),
+            count - PRINTED_MAX
+        ))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,172 @@
+//! The mode of a RocketMQ broker, and the steps that move it, as docs/migration.md has them. Pure.
+
+use super::facts::{Facts, Process};
+use super::finding::{Finding, Level};
+
+/// The keys that belong to the controller mode.
+const CONTROLLER_KEYS: [&str; 3] = ["enableControllerMode", "controllerAddr", "allAckInSyncStateSet"];
+
+/// The keys that put tables into RocksDB.
+const ROCKSDB_KEYS: [&str; 2] = ["storeType", "configManagerVersion"];
+
+/// How a broker name keeps and replicates its messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// A master, with or without slaves.
+    Classic,
+    /// The same with its tables in RocksDB.
+    RocksDb,
+    DLedger,
+    Controller,
+    /// All its processes have moved.
+    Trireme,
+    /// No process has told its keys.
+    Unknown,
+}
+
+impl Mode {
+    pub(super) fn of(facts: &Facts) -> Self {
+        let is_on = |key| facts.key(key).eq_ignore_ascii_case("true");
+        if facts.keys().is_none() {
+            Self::Unknown
+        } else if facts.processes.iter().all(Process::is_trireme) {
+            Self::Trireme
+        } else if is_on("enableDLegerCommitLog") {
+            Self::DLedger
+        } else if is_on("enableControllerMode") {
+            Self::Controller
+        } else if has_rocksdb(facts) {
+            Self::RocksDb
+        } else {
+            Self::Classic
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Classic => "classic",
+            Self::RocksDb => "RocksDB",
+            Self::DLedger => "DLedger",
+            Self::Controller => "controller",
+            Self::Trireme => "Trireme",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// Whether the steps of this mode deal with a key, so that it is no finding.
+    pub(super) fn replaces(self, key: &str) -> bool {
+        match self {
+            Self::Controller => ROCKSDB_KEYS.contains(&key) || CONTROLLER_KEYS.contains(&key),
+            Self::DLedger | Self::RocksDb => ROCKSDB_KEYS.contains(&key),
+            Self::Classic | Self::Trireme | Self::Unknown => false,
+        }
+    }
+
+    pub(super) fn steps(self, facts: &Facts) -> Vec<String> {
+        let master = facts.master().map_or("the master", |master| &master.address);
+        let follow = format!("beside {master}, run: mqbroker import -c broker.conf --follow");
+        let finish = "run: mqbroker import -c broker.conf";
+        let join = "on each other replica, run it with --join and the position that it printed".to_owned();
+        match self {
+            Self::Classic => {
+                let id =
+                    facts.processes.iter().map(|process| process.id).max().unwrap_or(0).saturating_add(1);
+                let (name, bytes) = (&facts.broker.broker_name, facts.key("mappedFileSizeCommitLog"));
+                vec![
+                    format!("copy the completed files of the commit log of {master} to a new store"),
+                    format!(
+                        "start mqbroker on it with the master's file and brokerName={name}, brokerId={id}, brokerRole=SLAVE, mappedFileSizeCommitLog={bytes}"
+                    ),
+                    format!(
+                        "run mqadmin updateBrokerConfig -b {master} -k brokerPermission -v 4, and mqadmin haStatus -b {master} until diff is 0"
+                    ),
+                    "stop both, and start the slave with the master's id, role and address".to_owned(),
+                ]
+            }
+            Self::RocksDb => vec![
+                format!("{follow}; it fetches the tables from the running broker"),
+                format!("stop the broker, and {finish}"),
+                "start mqbroker -c broker.conf".to_owned(),
+            ],
+            Self::DLedger => vec![
+                follow,
+                format!("stop one follower, then the leader, then the others. On the leader {finish}"),
+                join,
+                "start mqbroker -c broker.conf on all replicas".to_owned(),
+            ],
+            Self::Controller => vec![
+                follow,
+                format!("stop the slaves, then the master, but not the controller. On the master {finish}"),
+                join,
+                format!(
+                    "replace {} by enableDLegerCommitLog, dLegerGroup, dLegerPeers and dLegerSelfId",
+                    CONTROLLER_KEYS.join(", ")
+                ),
+                "start mqbroker -c broker.conf on three replicas, the imported one first".to_owned(),
+            ],
+            Self::Trireme | Self::Unknown => Vec::new(),
+        }
+    }
+}
+
+/// What the steps of the mode leave out.
+pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
+    let (mode, mut findings) = (Mode::of(facts), Vec::new());
+    let peers = facts.key("dLegerPeers").split(';').filter(|peer| !peer.trim().is_empty()).count();
+    if mode == Mode::DLedger && peers > facts.processes.len() {
+        let message = format!(
+            "only {} of {peers} replicas are registered; an absent one may have the newest log",
+            facts.processes.len()
+        );
+        findings.push(Finding::new(Level::Unchecked, "broker", message));
+    }
+    if mode == Mode::Classic && facts.key("authenticationEnabled").eq_ignore_ascii_case("true") {
+        let message = "a slave does not fetch users and ACLs; create them again before it takes over";
+        findings.push(Finding::new(Level::Difference, "broker", message));
+    }
+    findings
+}
+
+/// `storeType` is a list. Version 2 of the configuration is in RocksDB with any type.
+fn has_rocksdb(facts: &Facts) -> bool {
+    facts.key("storeType").to_ascii_lowercase().contains("rocksdb")
+        || facts.key("configManagerVersion").eq_ignore_ascii_case("v2")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::text;
+
+    fn facts(keys: &str) -> Facts {
+        let process = Process {
+            address: "m:1".to_owned(),
+            keys: Some(text::properties(keys).collect()),
+            ..Process::default()
+        };
+        Facts { processes: vec![process], ..Facts::default() }
+    }
+
+    #[test]
+    fn the_keys_decide_the_mode_and_its_steps() {
+        for (keys, mode, step) in [
+            ("storeType=default", Mode::Classic, "brokerId=1, brokerRole=SLAVE"),
+            ("storeType=default;defaultRocksDB", Mode::RocksDb, "beside m:1, run: mqbroker import"),
+            ("enableDLegerCommitLog=true\nstoreType=defaultRocksDB", Mode::DLedger, "--join"),
+            ("enableControllerMode=true", Mode::Controller, "replace enableControllerMode"),
+        ] {
+            assert_eq!(Mode::of(&facts(keys)), mode);
+            assert!(mode.steps(&facts(keys)).join("\n").contains(step), "{keys}");
+        }
+        assert_eq!(Mode::of(&Facts::default()), Mode::Unknown);
+    }
+
+    #[test]
+    fn an_absent_replica_is_not_passed() {
+        let found = examine(&facts("enableDLegerCommitLog=true\ndLegerPeers=n0-a:1;n1-b:1;n2-c:1"));
+        assert!(
+            matches!(&found[..], [one] if one.level == Level::Unchecked && one.message.contains("1 of 3")),
+            "{found:?}"
+        );
+    }
+}
