@@ -7,6 +7,7 @@
 
 mod acl;
 mod certificates;
+mod check_migration;
 mod cluster;
 mod compare;
 mod driver;
@@ -23,6 +24,7 @@ mod server;
 mod signed;
 mod sql92;
 mod stage;
+mod streams;
 mod suite;
 mod table;
 mod tools;
@@ -51,7 +53,7 @@ struct Options {
     #[arg(long)]
     quick: bool,
     /// Rows that need more than the classic single master: replica, migrate, masters, group, tools, acl, suite, proxy, grpc,
-    /// cluster (joined by commas).
+    /// cluster, streams, check (joined by commas).
     #[arg(long, value_delimiter = ',')]
     with: Vec<String>,
     /// Put RocketMQ's own servers, of the client's age, where ours would be.

@@ -27,7 +27,8 @@ pub(crate) fn everything(run: &Run, rows: &[Row], build: bool) -> anyhow::Result
     let mut packages = BTreeSet::new();
     for row in rows {
         match row.plan {
-            Plan::Filter { .. } => {}
+            Plan::Filter { .. } | Plan::CheckMigration => {}
+            Plan::Streams(_) => compiled(&run.root, "streams", row.client, &[])?,
             Plan::Suite { .. } => suite_driver(&run.root)?,
             Plan::Proxy { .. } => {
                 class_path_of(&run.root, "proxy", proxy::VERSION)?;

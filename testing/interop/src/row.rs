@@ -8,7 +8,7 @@ use crate::rows::{BYSTANDER, End, FIELDS_REFERENCE, Plan, Row, Samples};
 use crate::server::{Flavour, Server};
 use crate::stage::{BROKER_NAME, Stage, metrics_port};
 use crate::table::{self, Check, Outcome};
-use crate::{Run, acl, cluster, grpc, ports, proxy, signed, sql92, suite, tools};
+use crate::{Run, acl, check_migration, cluster, grpc, ports, proxy, signed, sql92, streams, suite, tools};
 
 /// Messages and bytes of the load that a slave follows: more than two commit-log segments in all.
 const REPLICA_LOAD: (u32, u32) = (900, 24_000);
@@ -77,6 +77,8 @@ fn perform(run: &Run, row: &Row, stage: &mut Stage<'_>, checks: &mut Vec<Check>)
         Plan::Proxy { mode } => proxy::play(run, row, stage, checks, *mode),
         Plan::Grpc { mode, has_tls } => grpc::play(run, row, stage, checks, (*mode, *has_tls)),
         Plan::Cluster(setup) => cluster::play(run, row, stage, checks, setup),
+        Plan::Streams(setup) => streams::play(run, row, stage, checks, setup),
+        Plan::CheckMigration => check_migration::play(run, row, stage, checks),
     }
 }
 

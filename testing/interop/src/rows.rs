@@ -7,7 +7,7 @@ use crate::scenarios::{
     SIDE_BY_SIDE, TOGETHER, TOGETHER_ALONE,
 };
 use crate::server::Flavour;
-use crate::{cluster, grpc, proxy, suite};
+use crate::{check_migration, cluster, grpc, proxy, streams, suite};
 
 /// How a broker is ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,6 +105,10 @@ pub(crate) enum Plan {
     Grpc { mode: Mode, has_tls: bool },
     /// The 5.x clients and the handbook's installation.
     Cluster(cluster::Setup),
+    /// Jobs of `rocketmq-streams`, and other uses of static topics.
+    Streams(streams::Setup),
+    /// `mqadmin checkMigration` on RocketMQ's servers.
+    CheckMigration,
 }
 
 /// One row of the matrix.
@@ -155,7 +159,7 @@ impl Row {
         let packages = [
             ("namesrv", ours(&namesrv)),
             ("broker", brokers.iter().any(ours)),
-            ("admin", matches!(self.plan, Plan::Tools { .. })),
+            ("admin", matches!(self.plan, Plan::Tools { .. } | Plan::CheckMigration)),
         ];
         packages.into_iter().filter_map(|(name, is_started)| is_started.then_some(name)).collect()
     }
@@ -178,6 +182,10 @@ impl Row {
             Plan::Cluster(setup) => {
                 (OURS, std::iter::once(OURS).chain(setup.further_broker.clone()).collect())
             }
+            Plan::Streams(setup) => (OURS, setup.flavours()),
+            Plan::CheckMigration => {
+                (check_migration::NAMESRV, check_migration::BROKERS.map(|(_, flavour)| flavour).into())
+            }
             Plan::Filter { .. } => (BYSTANDER, Vec::new()),
         }
     }
@@ -197,7 +205,7 @@ type Rows = fn() -> Vec<Row>;
 /// The rows of a run, in the order in which they are printed.
 pub(crate) fn matrix(quick: bool, with: &[String]) -> Vec<Row> {
     let mut rows = if quick { quick_rows() } else { classic_rows() };
-    let more: [(&str, Rows); 10] = [
+    let more: [(&str, Rows); _] = [
         ("replica", replica_rows),
         ("migrate", migrate_rows),
         ("masters", masters_rows),
@@ -208,6 +216,8 @@ pub(crate) fn matrix(quick: bool, with: &[String]) -> Vec<Row> {
         ("proxy", proxy_rows),
         ("grpc", grpc::rows),
         ("cluster", cluster::rows),
+        ("streams", streams::rows),
+        ("check", check_migration::rows),
     ];
     rows.extend(
         more.iter().filter(|(name, _)| with.iter().any(|mode| mode == name)).flat_map(|(_, rows)| rows()),

@@ -1,0 +1,148 @@
+//! `mqadmin checkMigration` on a cluster of RocketMQ's with a broker name in each mode.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::Context;
+use serde_json::Value;
+
+use crate::rows::{Plan, Row};
+use crate::server::Flavour;
+use crate::stage::{Stage, retrying};
+use crate::table::{self, Check};
+use crate::{Run, ports, wire};
+
+/// The name server, which is the controller too.
+pub(crate) const NAMESRV: Flavour = Flavour::Java("5.3.3");
+
+/// Each broker is named after its mode.
+pub(crate) const BROKERS: [(&str, Flavour); 4] = [
+    ("classic", Flavour::Java("4.9.7")),
+    ("DLedger", Flavour::Java("5.3.3")),
+    ("controller", Flavour::Java("5.3.3")),
+    ("RocksDB", Flavour::Java("5.5.0")),
+];
+
+/// The keys that the stage sets for every broker, and that have no effect in Trireme.
+const IGNORED: [&str; 4] =
+    ["maxHashSlotNum", "maxIndexNum", "osPageCacheBusyTimeOutMills", "waitTimeMillsInSendQueue"];
+
+/// The rows of `--with check`.
+pub(crate) fn rows() -> Vec<Row> {
+    vec![Row::new("check: checkMigration, a broker of RocketMQ in each mode", "5.5.0", Plan::CheckMigration)]
+}
+
+/// Plays the row.
+pub(crate) fn play(
+    run: &Run,
+    row: &Row,
+    stage: &mut Stage<'_>,
+    checks: &mut Vec<Check>,
+) -> anyhow::Result<()> {
+    start(stage)?;
+    let port = stage.server("RocksDB")?.port;
+    wire::create_topic(port, "Compacted", "+cleanup.policy=COMPACTION")?;
+    wire::create_topic(port, "Ordered", "+message.type=FIFO")?;
+    let topics = wire::topics(port)?;
+    let began = Instant::now();
+    let mut check = |name: &str, saw: String, expected: String| {
+        let broken =
+            (saw != expected || run.lie.is_some()).then(|| format!("expected {expected}, found {saw}"));
+        let millis = began.elapsed().as_millis() as u64;
+        let check = Check { name: name.to_owned(), broken: broken.into_iter().collect(), saw, millis };
+        table::print_check(&row.name, &check);
+        checks.push(check);
+    };
+
+    let (code, lines) = report(run, stage)?;
+    check("exit-code", format!("{code:?}"), "Some(2)".to_owned());
+    for (name, flavour) in BROKERS {
+        let mode = lines.iter().find(|line| line["brokerName"] == name && line["mode"].is_string());
+        check(
+            &format!("{name}-mode"),
+            mode.map_or("none", |line| text(line, "mode")).to_owned(),
+            name.to_owned(),
+        );
+        let mut expected: BTreeSet<_> = IGNORED.iter().map(|key| format!("difference {key}")).collect();
+        if flavour != Flavour::Java("4.9.7") {
+            expected.insert("difference mappedFileSizeTimerLog".to_owned());
+        }
+        expected.extend(match name {
+            "classic" => Some("blocker rejectPullConsumerEnable".to_owned()),
+            "RocksDB" => Some("blocker Compacted".to_owned()),
+            _ => None,
+        });
+        check(&format!("{name}-findings"), format!("{:?}", findings(&lines, name)), format!("{expected:?}"));
+    }
+    check("nothing-changed", (wire::topics(port)? == topics).to_string(), true.to_string());
+
+    stage.obey("pause classic")?;
+    let (_, lines) = report(run, stage)?;
+    check("a-silent-broker", format!("{:?}", findings(&lines, "classic")), r#"{"unchecked the"}"#.to_owned());
+    Ok(())
+}
+
+fn start(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    let controller = format!("127.0.0.1:{}", ports::take()?);
+    stage.start_namesrv_with(
+        NAMESRV,
+        &[
+            ("enableControllerInNamesrv", "true".to_owned()),
+            ("controllerDLegerGroup", "controller".to_owned()),
+            ("controllerDLegerPeers", format!("n0-{controller}")),
+            ("controllerDLegerSelfId", "n0".to_owned()),
+            ("controllerStorePath", stage.path().join("store-of-controller").display().to_string()),
+            ("mappedFileSize", (1 << 20).to_string()),
+        ],
+    )?;
+    for (name, flavour) in BROKERS {
+        let port = ports::take()?;
+        let mut keys = match name {
+            "classic" => vec![("rejectPullConsumerEnable", "true".to_owned())],
+            "DLedger" => vec![
+                ("enableDLegerCommitLog", "true".to_owned()),
+                ("dLegerGroup", name.to_owned()),
+                ("dLegerPeers", format!("n0-127.0.0.1:{}", port + 2)),
+                ("dLegerSelfId", "n0".to_owned()),
+            ],
+            "controller" => {
+                vec![("enableControllerMode", "true".to_owned()), ("controllerAddr", controller.clone())]
+            }
+            _ => vec![("storeType", "defaultRocksDB".to_owned())],
+        };
+        keys.push(("brokerName", name.to_owned()));
+        let store = stage.path().join(format!("store-{name}"));
+        stage.add(stage.broker(name, flavour, port, &store, &keys))?;
+        retrying("a master", || {
+            let info = wire::cluster_info(stage.namesrv_port())?.replace('"', "");
+            info.contains(&format!("0:127.0.0.1:{port}")).then_some(()).context("no id 0 yet")
+        })?;
+    }
+    Ok(())
+}
+
+/// The exit code and the lines of `--json`.
+fn report(run: &Run, stage: &Stage<'_>) -> anyhow::Result<(Option<i32>, Vec<Value>)> {
+    let mut command = Command::new(run.binaries.join("mqadmin"));
+    let output = command
+        .args(["checkMigration", "--json", "-n", &stage.namesrv()])
+        .output()
+        .context("running mqadmin")?;
+    std::fs::write(stage.path().join("report.json"), &output.stdout)?;
+    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter().collect::<Result<_, _>>()?;
+    Ok((output.status.code(), lines))
+}
+
+/// The level and the first word of each finding above a note.
+fn findings(lines: &[Value], broker: &str) -> BTreeSet<String> {
+    let own = lines
+        .iter()
+        .filter(|line| line["brokerName"] == broker && line["level"].is_string() && line["level"] != "note");
+    let first_word = |line| text(line, "message").split([' ', '=', ':']).next().unwrap_or_default();
+    own.map(|line| format!("{} {}", text(line, "level"), first_word(line))).collect()
+}
+
+fn text<'a>(line: &'a Value, member: &str) -> &'a str {
+    line[member].as_str().unwrap_or_default()
+}
