@@ -17,6 +17,8 @@ import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 public final class Streams {
     /** Clients refresh their routes every 30 s, and pause between attempts. */
     private static final long WAIT_MILLIS_MAX = 150_000;
+    /** The first request of a JVM on a busy machine takes longer than the default. */
+    private static final int RESPONSE_MILLIS = 20_000;
     private static final BufferedReader ANSWERS = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
 
     interface Step {
@@ -27,10 +29,11 @@ public final class Streams {
         String namesrv = arguments[0];
         boolean isOurs = arguments[1].equals("ours");
         System.setProperty("rocketmq.namesrv.addr", namesrv);
-        DefaultMQAdminExt admin = new DefaultMQAdminExt();
+        DefaultMQAdminExt admin = new DefaultMQAdminExt(RESPONSE_MILLIS);
         admin.setInstanceName("admin");
         admin.start();
         DefaultMQProducer producer = new DefaultMQProducer("feeder");
+        producer.setSendMsgTimeout(RESPONSE_MILLIS);
         producer.start();
         StaticTopic topic = new StaticTopic(admin, producer, isOurs);
         Job words = new Job.WordCount(admin, producer);
