@@ -42,9 +42,14 @@ pub(crate) fn play(
 ) -> anyhow::Result<()> {
     start(stage)?;
     let port = stage.server("RocksDB")?.port;
-    wire::create_topic(port, "Compacted", "+cleanup.policy=COMPACTION")?;
-    wire::create_topic(port, "Ordered", "+message.type=FIFO")?;
-    let topics = wire::topics(port)?;
+    // Four JVMs that have just started respond slowly.
+    for (topic, attributes) in
+        [("Compacted", "+cleanup.policy=COMPACTION"), ("Ordered", "+message.type=FIFO")]
+    {
+        retrying("a topic", || wire::create_topic(port, topic, attributes))?;
+    }
+    let all_topics = || retrying("the topics", || wire::topics(port));
+    let topics = all_topics()?;
     let began = Instant::now();
     let mut check = |name: &str, saw: String, expected: String| {
         let broken =
@@ -75,7 +80,7 @@ pub(crate) fn play(
         });
         check(&format!("{name}-findings"), format!("{:?}", findings(&lines, name)), format!("{expected:?}"));
     }
-    check("nothing-changed", (wire::topics(port)? == topics).to_string(), true.to_string());
+    check("nothing-changed", (all_topics()? == topics).to_string(), true.to_string());
 
     stage.obey("pause classic")?;
     let (_, lines) = report(run, stage)?;
