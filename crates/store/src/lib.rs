@@ -18,7 +18,7 @@ mod state;
 mod store;
 
 pub use commit_log::dispatch::Fit;
-pub use commit_log::{Done, OnPut, Put, PutResult, PutStatus, Replication};
+pub use commit_log::{Done, OnPut, Put, PutResult, PutStatus, Replication, SPACER};
 pub use config::{ConfigFault, DELAY_LEVELS, FlushDiskType, ReadLimits, StoreConfig, parse_delay_levels};
 pub use consume_queue::{ConsumeQueue, ConsumeQueueUnit, QueueOffsetAssigner, UNIT_BYTES};
 pub use error::StoreError;

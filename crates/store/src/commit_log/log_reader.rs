@@ -1,8 +1,8 @@
 //! Reads the messages of a commit log, one after the other.
 //!
 //! It reads every log that a broker can have: messages and the fillers at the ends of files, and in a Raft group's log the
-//! entries. It enters the entries that hold messages and skips the others. Every message is checked: magic, lengths, position,
-//! the body's checksum. Where a crash may have torn writes, it also looks for the traces of that in the parts without a checksum.
+//! entries. It enters the entries that hold messages and skips the others, and the spacers of an imported log. Every message is
+//! checked: magic, lengths, position, the body's checksum. Where a crash may have torn writes, it also looks for the traces of that in the parts without a checksum.
 //!
 //! A walk ends at the first thing that is no message, or skips it when sound ones follow: see `damage`. A replica's log is whole,
 //! and a slave waits for the rest of what its master sends; recovery and searches skip damage.
@@ -24,6 +24,10 @@ const READ_BYTES: usize = 1 << 20;
 const RECORD_BYTES_MAX: u64 = 16 << 20;
 /// How many bytes the head of the next record or entry needs.
 const NEXT_BYTES: usize = if ENTRY_HEADER_BYTES > HEAD_BYTES { ENTRY_HEADER_BYTES } else { HEAD_BYTES };
+
+/// Takes the place of an entry header in a log that was imported from DLedger, so that messages keep their physical offsets
+/// (docs/adr/0046-import.md). It begins with a size and a magic like any record, and has no zeros that could pass for a lost write.
+pub const SPACER: [u8; 48] = *b"\0\0\0\x30TRIS........................................";
 
 /// What a walk finds.
 #[derive(Debug)]
@@ -181,6 +185,7 @@ impl<'a> LogReader<'a> {
                     self.first_entry = self.first_entry.or_else(|| step.map(|_| self.position));
                     step
                 }
+                RecordHead::Unknown { .. } if rest.starts_with(&SPACER) => Some(SPACER.len()),
                 // An entry may leave less room in its file than a filler needs.
                 RecordHead::End if self.left() < FILLER_BYTES_MIN && self.end == self.segment_end() => {
                     Some(self.left())
@@ -303,7 +308,7 @@ impl<'a> LogReader<'a> {
         match record_head(behind) {
             RecordHead::Message { .. } => physical_offset(behind) == Some(position),
             RecordHead::Filler { len } => position + u64::from(len) == self.segment_end(),
-            RecordHead::Unknown { .. } | RecordHead::End => false,
+            RecordHead::Unknown { .. } | RecordHead::End => behind.starts_with(&SPACER),
         }
     }
 

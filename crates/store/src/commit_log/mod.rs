@@ -21,6 +21,7 @@ pub use group_commit::Replication;
 pub(crate) use group_commit::{GroupCommit, QueuedUnit, UNWRITTEN_MAX, end_of};
 pub(crate) use log_files::prepare as prepare_files;
 pub(crate) use log_reader::LogReader;
+pub use log_reader::SPACER;
 pub use put::{Done, OnPut, Put, PutResult, PutStatus};
 pub(crate) use record::{
     HEAD_BYTES, IndexedProperties, Record, properties_of, queue_offset, set_queue_offset, store_timestamp,
