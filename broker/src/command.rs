@@ -1,4 +1,4 @@
-//! The command line `mqbroker [-c file]… [-n addresses] [-pc file] [-p] [-m] [-h]`.
+//! The command line `mqbroker [-c file]… [-n addresses] [-pc file] [-p] [-m] [-h]`, and the way to `mqbroker import`.
 //!
 //! Several files start several brokers in one process, usually replicas of several groups (docs/adr/0017). Always true: a mistake
 //! leads to one line on stderr and a non-zero exit, and nothing keeps running. Called by `mqbroker` itself, and by `mqlocal`,
@@ -32,7 +32,11 @@ const NETWORK_THREADS_MIN: usize = 2;
 
 /// A RocketMQ-compatible broker: stores messages and serves producers and consumers.
 #[derive(Debug, Parser)]
-#[command(name = "mqbroker", version)]
+#[command(
+    name = "mqbroker",
+    version,
+    after_help = "To move the store of a RocketMQ broker in: mqbroker import --help"
+)]
 struct Arguments {
     /// Configuration file in Java properties format. Repeat it to run several brokers in one process.
     #[arg(short = 'c', long = "configFile", value_name = "file")]
@@ -59,6 +63,10 @@ struct Arguments {
 
 /// Runs the command; `arguments` begin with the program's name.
 pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    if arguments.get(1).is_some_and(|word| word == "import") {
+        return crate::import_command::run(arguments.into_iter().skip(1));
+    }
     command::run("mqbroker", with_long_options(arguments), serve)
 }
 
@@ -175,6 +183,9 @@ fn load(
     arguments.options.settings.iter().for_each(|(key, value)| properties.insert(key, value));
     add_name_servers(&mut properties, arguments.namesrv_addr.as_deref());
     daemon::tls::complete(&mut properties)?;
+    if let Some(store) = import::use_imported_store(&disk::RealDisk, &mut properties)? {
+        say(&format!("# using the imported store {}", store.display()));
+    }
     Ok(Config::parse(&properties)?)
 }
 

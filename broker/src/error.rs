@@ -192,6 +192,8 @@ pub enum BrokerError {
     Daemon(Arc<DaemonError>),
     #[error("{0}")]
     Disk(Arc<DiskError>),
+    #[error(transparent)]
+    Import(Arc<import::ImportError>),
     #[error("{0}")]
     Timers(Arc<TimerError>),
     #[error("{source}: {reason}")]
@@ -304,6 +306,12 @@ impl From<OperationError> for BrokerError {
     }
 }
 
+impl From<import::ImportError> for BrokerError {
+    fn from(error: import::ImportError) -> Self {
+        Self::Import(Arc::new(error))
+    }
+}
+
 impl From<TimerError> for BrokerError {
     fn from(error: TimerError) -> Self {
         match error {
@@ -391,6 +399,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::Daemon(_)
             | BrokerError::Disk(_)
             | BrokerError::MappingFile { .. }
+            | BrokerError::Import(_)
             | BrokerError::Timers(_)
             | BrokerError::TableFile { .. }
             | BrokerError::ConfigDirectory { .. }

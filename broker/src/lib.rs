@@ -19,6 +19,7 @@ mod error;
 mod feature;
 mod grpc;
 mod held;
+mod import_command;
 mod legacy_format;
 mod lifecycle;
 pub mod message;

@@ -39,6 +39,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "broker",
             "proxy",
             "proxy_file",
+            "import_command",
             "command",
             "proxy_command",
         ],

@@ -25,6 +25,7 @@ const ROOMS: &[(&str, u8, Option<&[&str]>)] = &[
         4,
         Some(&["config", "daemon", "disk", "net", "protocol", "raft-log", "remoting", "runtime", "store"]),
     ),
+    ("import", 4, Some(&["config", "daemon", "disk", "protocol", "runtime", "store"])),
     ("broker", 5, None),
     ("namesrv", 4, None),
     ("client", 5, None),

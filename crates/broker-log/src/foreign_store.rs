@@ -30,14 +30,15 @@ const TABLES: [(&str, &str); 3] = [
 #[expect(missing_docs, reason = "the texts say it, and the fields are the names in them")]
 pub enum ForeignStore {
     #[error(
-        "{} holds messages of RocketMQ's DLedger, in a format that this broker does not read: give this broker an empty \
-         storePathRootDir and a brokerName of its own, and let consumers finish the old group (docs/operations.md, Move from RocketMQ)",
+        "{} holds messages of RocketMQ's DLedger, which must be imported: run mqbroker import with this configuration file on \
+         the group's last leader, and what it prints on the other replicas (docs/migration.md). For a new, empty group, change \
+         storePathRootDir",
         path.display()
     )]
     DLedger { path: PathBuf },
     #[error(
-        "{} is a RocksDB of RocketMQ, which this broker does not read: write it to {file} with RocketMQ's mqadmin \
-         rocksDBConfigToJson -p {} -t {table} -e {}",
+        "{} is a RocksDB of RocketMQ, which this broker does not read: run mqbroker import --follow beside the running \
+         RocketMQ broker (docs/migration.md), or write it to {file} with RocketMQ's mqadmin rocksDBConfigToJson -p {} -t {table} -e {}",
         path.display(), config.display(), config.join(file).display()
     )]
     RocksDb { path: PathBuf, config: PathBuf, table: &'static str, file: &'static str },
@@ -160,9 +161,7 @@ mod tests {
     fn a_store_of_javas_dledger_is_not_begun_on() {
         let files = ["dledger-n0/data/00000000000000000000", "consumequeue/T/0/00000000000000000000"];
         for said in said(&disk_with(&files)) {
-            assert!(
-                said.is_some_and(|text| text.contains("dledger-n0") && text.contains("storePathRootDir"))
-            );
+            assert!(said.is_some_and(|text| text.contains("dledger-n0") && text.contains("mqbroker import")));
         }
         let empty = disk_with(&["commitlog/00000000000000000000"]);
         empty.create_dir_all(Path::new("/store/dledger-n0/data")).unwrap();

@@ -55,6 +55,21 @@ pub const PROMISES: &[(&str, &[&str])] = &[
     ("timerStopEnqueue", &["false", ""]),
 ];
 
+/// What an operator does about a key of `PROMISES` whose value ends the start.
+pub(crate) fn remedy(key: &str) -> &'static str {
+    match key {
+        "enableControllerMode" => {
+            "not supported: a Raft group replaces it. Stop the master, run mqbroker import with its file, and replace the \
+             controller's keys by enableDLegerCommitLog, dLegerGroup, dLegerPeers and dLegerSelfId; see docs/migration.md"
+        }
+        "storeType" => {
+            "not supported: run mqbroker import --follow with this file beside the running RocketMQ broker, see \
+             docs/migration.md. For a new store, remove the key"
+        }
+        _ => "not supported by this release: remove the key",
+    }
+}
+
 const INERT_KEYS: &str = include_str!("inert_keys.txt");
 
 /// RocketMQ's keys without effect here, from `inert_keys.txt`.

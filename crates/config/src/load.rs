@@ -2,7 +2,7 @@
 
 use crate::delay_levels::DelayLevels;
 use crate::identity::{ip_of, is_host, parse_ip};
-use crate::inert::{PROMISES, inert_keys};
+use crate::inert::{PROMISES, inert_keys, remedy};
 use crate::peers::mistyped;
 use crate::{AuthKeys, BrokerKeys, BrokerRole, Identity, MetricsExporter, RaftKeys, StoreKeys};
 use daemon::tls::TlsKeys;
@@ -227,7 +227,7 @@ fn check_promises<'a>(mut binding: Binding<'a>, config: &Config, changes: &Prope
         if let Some(value) = changes.get(key) {
             let value = value.trim();
             let is_harmless = harmless.iter().any(|harmless| value.eq_ignore_ascii_case(harmless));
-            binding = binding.check(is_harmless, key, value, "not supported by this release: remove the key");
+            binding = binding.check(is_harmless, key, value, remedy(key));
         }
     }
     binding

@@ -1,0 +1,105 @@
+//! The command line `mqbroker import -c file [--to directory] [--follow | --join position]`. The crate `import` does the work.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::Credentials;
+use clap::Parser;
+use daemon::command::{self, say};
+use daemon::tls::TlsFiles;
+use import::{Host, Import, LogPosition, Settings};
+use protocol::RemotingCommand;
+use remoting::{ClientConfig, NoRequests, RemotingClient};
+
+use crate::broker::Start;
+use crate::error::BrokerError;
+use crate::store_config::store_config;
+
+/// How long a server of RocketMQ may take to respond.
+const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
+/// A replica whose machine is down must not prolong the time without service.
+const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// The time between two passes of `--follow`.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Write a new store from that of a RocketMQ broker in DLedger mode, in controller mode, or with RocksDB.
+///
+/// The old store is only read. Beside a running broker the command copies what is settled; after the broker has stopped it
+/// copies the rest and finishes. It continues after a kill. See docs/migration.md.
+#[derive(Debug, Parser)]
+#[command(name = "mqbroker import", bin_name = "mqbroker import")]
+struct Arguments {
+    /// The RocketMQ broker's configuration file.
+    #[arg(short = 'c', long = "configFile", value_name = "file")]
+    config_file: PathBuf,
+    /// Directory of the new store. [default: storePathRootDir with the suffix .trireme, where mqbroker finds it]
+    #[arg(long, value_name = "directory")]
+    to: Option<PathBuf>,
+    /// Keep copying until the RocketMQ broker stops. Then run the command again without this option.
+    #[arg(long)]
+    follow: bool,
+    /// On the other replicas: check that this log is not newer than the imported one, and create an empty store.
+    #[arg(long, value_name = "term:offset", conflicts_with = "follow")]
+    join: Option<LogPosition>,
+}
+
+/// Runs the command; `arguments` begin with the word `import`.
+pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    command::run("mqbroker import", arguments, import)
+}
+
+fn import(arguments: &Arguments) -> Result<(), BrokerError> {
+    let mut properties = daemon::config::read_file(&arguments.config_file)?;
+    daemon::tls::complete(&mut properties)?;
+    let settings = Settings::parse(properties)?;
+    let Start { config, disk, runtime, network, .. } = Start::new(settings.config.clone());
+    let first_user = config
+        .auth
+        .init_user()
+        .and_then(|user| Some(Credentials::new(user.username, user.password?.reveal())));
+    let credentials = first_user.or_else(|| config.auth.credentials());
+    let client = ClientConfig { credentials, connect_timeout: CONNECT_WITHIN, ..ClientConfig::default() };
+    let network = TlsFiles::open(&config.tls)?.over(&network);
+    let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let threads =
+        threads.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
+    let client = threads.block_on(async { RemotingClient::new(client, network, Arc::new(NoRequests)) });
+    let import = Import {
+        settings: &settings,
+        target: arguments.to.clone().unwrap_or_else(|| settings.default_target()),
+        store: store_config(&config),
+        disk,
+        runtime,
+        host: &Terminal { client, threads },
+    };
+    match arguments.join {
+        Some(imported) => import.join(imported),
+        None if arguments.follow => import.follow().map(|_| ()),
+        None => import.run().map(|_| ()),
+    }?;
+    Ok(())
+}
+
+struct Terminal {
+    client: RemotingClient,
+    threads: tokio::runtime::Runtime,
+}
+
+impl Host for Terminal {
+    fn say(&self, line: &str) {
+        say(line);
+    }
+
+    fn call(&self, address: &str, request: RemotingCommand) -> Result<RemotingCommand, String> {
+        self.threads
+            .block_on(self.client.call(address, request, RESPONSE_WITHIN))
+            .map_err(|error| error.to_string())
+    }
+
+    fn pause(&self) {
+        std::thread::sleep(PAUSE);
+    }
+}

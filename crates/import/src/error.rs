@@ -1,0 +1,124 @@
+//! Why an import stops, or why a broker must not start on its result.
+
+use std::path::{Path, PathBuf};
+
+use daemon::DaemonError;
+use disk::DiskError;
+use store::StoreError;
+
+use crate::log_position::LogPosition;
+
+/// Why an import stops. The source is unchanged in every case.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the texts say it, and the fields are the names in them")]
+pub enum ImportError {
+    #[error(transparent)]
+    Config(#[from] DaemonError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error("the new store: {0}")]
+    Store(#[from] StoreError),
+
+    // the source
+    #[error("{} is not the store of a RocketMQ broker: check storePathRootDir and the other paths of the configuration file", path.display())]
+    NoStore { path: PathBuf },
+    #[error("{} cannot be imported: {what}", path.display())]
+    Unsupported { path: PathBuf, what: &'static str },
+    #[error("{} has {found} bytes, and mappedFileSizeCommitLog is {configured}: use the configuration file of this store", path.display())]
+    SegmentSize { path: PathBuf, found: u64, configured: u64 },
+    #[error("{} is missing from the log: import another replica", path.display())]
+    SegmentMissing { path: PathBuf },
+    #[error(
+        "{}, byte {at} (offset {position} of the log): {reason}. Import another replica. After a power cut, start and stop \
+         RocketMQ once, so that it recovers its log",
+        path.display()
+    )]
+    Damaged { path: PathBuf, at: u64, position: u64, reason: String },
+    #[error("cannot read {}: expected {expected}", path.display())]
+    Malformed { path: PathBuf, expected: &'static str },
+
+    // the other replicas
+    #[error(
+        "replica {peer} has a newer log than this one ({position}): stop all replicas, and import the one that led last"
+    )]
+    PeerNewer { peer: String, position: LogPosition },
+    #[error(
+        "the replicas {peers} still run, and can accept messages without this one: stop them, and repeat the import"
+    )]
+    GroupRuns { peers: String },
+    #[error(
+        "this replica's log ({own}) is newer than the imported one ({imported}), which may lack committed messages: run the import \
+         here. On the other replica, delete the new store and use --join"
+    )]
+    NewerThanImported { own: LogPosition, imported: LogPosition },
+    #[error(
+        "the controller at {controller} says that {reason}. This log ({position}) may lack committed messages, or end in \
+         uncommitted ones: stop the slaves, then the master, and import the master"
+    )]
+    NotMaster { controller: String, reason: String, position: LogPosition },
+
+    // tables in RocksDB
+    #[error("failed to fetch the {table} from the RocketMQ broker at {address}: {reason}")]
+    Fetch { table: &'static str, address: String, reason: String },
+    #[error(
+        "this broker keeps its {table} in RocksDB, and only RocketMQ reads them: start it, run mqbroker import --follow, stop it, and \
+         repeat this command"
+    )]
+    NotFetched { table: &'static str },
+
+    // the new store
+    #[error("{} is not empty, and holds no import of this store: choose another directory with --to", path.display())]
+    TargetForeign { path: PathBuf },
+    #[error("another import writes to {}: wait for it, or stop it", path.display())]
+    TargetLocked { path: PathBuf },
+    #[error(
+        "a broker has been started on {}, so it may hold messages that the old store lacks: delete it to import again, or choose \
+         another directory with --to",
+        path.display()
+    )]
+    TargetUsed { path: PathBuf },
+    #[error(
+        "{} holds the finished import, and --join is for the other replicas. If another replica is newer, delete this directory first",
+        path.display()
+    )]
+    JoinOfImported { path: PathBuf },
+    #[error("--join needs a stopped broker, and RocketMQ still runs on {}: stop it", path.display())]
+    JoinOfRunning { path: PathBuf },
+    #[error(
+        "{} more would fill the disk of {} beyond {percent} % (diskSpaceCleanForciblyRatio), where brokers delete messages that \
+         have not expired: free some space, or choose another disk with --to",
+        size(*bytes), path.display()
+    )]
+    NoSpace { path: PathBuf, bytes: u64, percent: u8 },
+    #[error(
+        "the log no longer continues what was copied, up to offset {position}: RocketMQ has truncated or deleted that part. Delete \
+         {}, and import again",
+        path.display()
+    )]
+    Diverged { path: PathBuf, position: u64 },
+    #[error(
+        "queue {queue_id} of topic {topic} differs: {difference}. Delete {}, and import again",
+        path.display()
+    )]
+    Mismatch { path: PathBuf, topic: String, queue_id: u32, difference: String },
+
+    // startup
+    #[error("the import into {} is not finished: stop RocketMQ and run mqbroker import, or delete that directory", path.display())]
+    Unfinished { path: PathBuf },
+    #[error(
+        "RocketMQ has written to {} since the import, and {} lacks those messages: repeat mqbroker import. To give them up, \
+         remove the old store",
+        old.display(), path.display()
+    )]
+    Outdated { old: PathBuf, path: PathBuf },
+}
+
+/// Names the operation and the file of an error of the disk.
+pub(crate) fn failed(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> ImportError {
+    move |error| DiskError::io(action, path, error).into()
+}
+
+/// A number of bytes for an operator.
+pub(crate) fn size(bytes: u64) -> String {
+    if bytes < 10 << 20 { format!("{bytes} bytes") } else { format!("{} MiB", bytes >> 20) }
+}

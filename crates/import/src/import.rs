@@ -1,0 +1,306 @@
+//! The steps of an import, and what the operator reads about them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use disk::Disk;
+use protocol::topic;
+use runtime::Runtime;
+use store::{MessageStore, StoreConfig};
+
+use crate::error::{ImportError, size};
+use crate::host::Host;
+use crate::log_position::LogPosition;
+use crate::queue_ends::SourceQueues;
+use crate::settings::Settings;
+use crate::source::{Mode, Source};
+use crate::source_reader::{Cursor, SourceReader};
+use crate::state::{SourceEnd, Stage};
+use crate::tables::{Fetched, write_tables};
+use crate::target::{Target, fill_empty_log};
+use crate::{controller, dledger, startup};
+
+/// Tables that were fetched longer than this before the last message get a warning. A broker that shuts down still delivers
+/// delayed messages for some ten seconds after it has closed its port.
+const FETCHED_WITHIN_MS: i64 = 60_000;
+/// RocketMQ records the messages that POP consumers have in flight in topics with this prefix. Source: `PopAckConstants.REVIVE_TOPIC`.
+const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
+
+/// The import of one broker's store.
+pub struct Import<'a> {
+    /// The broker's configuration, which names the source.
+    pub settings: &'a Settings,
+    /// The directory of the new store.
+    pub target: PathBuf,
+    /// How the broker will open the new store; its paths are ignored.
+    pub store: StoreConfig,
+    /// Has both stores.
+    pub disk: Arc<dyn Disk>,
+    /// The source of time and threads.
+    pub runtime: Runtime,
+    /// The terminal and the network.
+    pub host: &'a dyn Host,
+}
+
+/// How a run ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// RocketMQ was running. Another run copies the rest after it has stopped.
+    Partial,
+    /// The new store has the whole log, which ends here.
+    Finished(LogPosition),
+}
+
+impl Import<'_> {
+    /// Copies what is new. Finishes the import if RocketMQ has stopped.
+    pub fn run(&self) -> Result<Outcome, ImportError> {
+        let source = Source::open(&*self.disk, self.settings)?;
+        if source.is_running { self.copy_running(source, false) } else { self.finish(&source) }
+    }
+
+    /// Keeps copying until RocketMQ stops. It does not finish the import: RocketMQ writes its last tables after it has released the
+    /// store.
+    pub fn follow(&self) -> Result<Outcome, ImportError> {
+        let source = Source::open(&*self.disk, self.settings)?;
+        if source.is_running {
+            return self.copy_running(source, true);
+        }
+        self.host.say("RocketMQ does not run on this store. Run the command without --follow.");
+        Ok(Outcome::Partial)
+    }
+
+    /// Gives this replica an empty store, unless its log is newer than the one that was imported on another replica.
+    pub fn join(&self, imported: LogPosition) -> Result<(), ImportError> {
+        let disk = &*self.disk;
+        let source = Source::open(disk, self.settings)?;
+        if source.is_running {
+            return Err(ImportError::JoinOfRunning { path: source.root });
+        }
+        let last_file = source.segments.last().map_or(0, |last| last.start);
+        let mut reader = SourceReader::new(disk, &source, Cursor::at(last_file));
+        while reader.next(&mut |_| {})?.is_some() {}
+        let own = reader.cursor.log_position(disk, &source, self.settings)?;
+        if own > imported {
+            return Err(ImportError::NewerThanImported { own, imported });
+        }
+        let mut target = Target::take(&self.disk, &self.target, &source.root)?;
+        if matches!(target.state.stage, Stage::Finished(_)) {
+            return Err(ImportError::JoinOfImported { path: target.path });
+        }
+        target.clear()?;
+        target.enter(Stage::Joined(SourceEnd::of(disk, &source, reader.cursor.position)?))?;
+        self.host
+            .say(&format!("This replica's log ({own}) is not newer than the imported one ({imported})."));
+        if own.term < imported.term {
+            self.host.say("It ends in an earlier term. What it has beyond the imported log was never committed, and is left out.");
+        }
+        self.host
+            .say(&format!("{} is an empty store, which will copy the imported one.", target.path.display()));
+        self.say_how_to_start(&source, &target, "Start this replica");
+        Ok(())
+    }
+
+    /// Locks the new store and opens it for writing.
+    fn begin(&self, source: &Source) -> Result<(Target, Arc<MessageStore>), ImportError> {
+        if matches!(source.mode, Mode::DLedger { .. }) && self.settings.config.raft.group_version_max == 1 {
+            let what = "the releases of raftGroupVersionMax=1 cannot read an imported log. Remove that key";
+            return Err(ImportError::Unsupported { path: source.root.clone(), what });
+        }
+        let mut target = Target::take(&self.disk, &self.target, &source.root)?;
+        target.enter(Stage::Copying)?;
+        let store = target.open_store(&self.store, &self.runtime)?;
+        target.check_space(&store, source, self.store.retention.used_percent_forced)?;
+        let mode = match source.mode {
+            Mode::Classic => "broker",
+            Mode::Controller => "broker in controller mode",
+            Mode::DLedger { .. } => "DLedger replica",
+        };
+        let state = if source.is_running { "running" } else { "stopped" };
+        let from = target.state.cursor.map_or_else(|| source.start(), |cursor| cursor.position);
+        let (old, new) = (source.root.display(), target.path.display());
+        self.host
+            .say(&format!("Importing {old}, the store of a {state} {mode}, into {new}, from offset {from}."));
+        Ok((target, store))
+    }
+
+    fn copy_running(&self, mut source: Source, follows: bool) -> Result<Outcome, ImportError> {
+        let (mut target, store) = self.begin(&source)?;
+        let mut fetched = Fetched::default();
+        let mut pass = |target: &mut Target, source: &Source| {
+            target.check_space(&store, source, self.store.retention.used_percent_forced)?;
+            let (cursor, _) = target.copy(&store, source, self.host)?;
+            let now_ms = self.runtime.unix_ms();
+            fetched.renew(
+                (&*self.disk, &target.path),
+                (self.host, self.settings),
+                now_ms,
+                cursor.position,
+            )?;
+            Ok::<_, ImportError>(cursor.position)
+        };
+        let position = pass(&mut target, &source)?;
+        self.warn_of_pop(&target);
+        let next =
+            if follows { "Following the broker: stop it when you are ready" } else { "Stop the broker" };
+        self.host.say(&format!("Caught up at offset {position}. {next}."));
+        let mut is_fetching = true;
+        while follows && source.is_running {
+            self.host.pause();
+            source = Source::open(&*self.disk, self.settings)?;
+            match source.is_running.then(|| pass(&mut target, &source)) {
+                // A broker that shuts down closes its port first.
+                Some(Err(error @ ImportError::Fetch { .. })) => {
+                    if std::mem::replace(&mut is_fetching, false) {
+                        self.host.say(&format!("Keeping the tables of the last pass: {error}."));
+                    }
+                }
+                passed => is_fetching = passed.transpose()?.is_some(),
+            }
+        }
+        store.close()?;
+        self.host.say("The import is not finished. When RocketMQ's process has ended, run the command again, without --follow.");
+        Ok(Outcome::Partial)
+    }
+
+    fn finish(&self, source: &Source) -> Result<Outcome, ImportError> {
+        let disk = &*self.disk;
+        let fetched = Fetched::load(disk, &self.target, self.settings)?;
+        let (mut target, store) = self.begin(source)?;
+        let (cursor, leftover) = target.copy(&store, source, self.host)?;
+        let position = cursor.log_position(disk, source, self.settings)?;
+        if let Err(error) = self.check_newest(source, &cursor, position) {
+            store.close()?;
+            return Err(error);
+        }
+        let topics = write_tables(disk, &source.root, &target.path, fetched.as_ref())?;
+        let in_files = SourceQueues::read(disk, source, cursor.position)?;
+        let of_broker = fetched.as_ref().and_then(|fetched| fetched.queues.as_ref());
+        let queues = of_broker
+            .filter(|_| in_files.ends.is_empty() || self.settings.has_queues_in_rocksdb)
+            .unwrap_or(&in_files);
+        fill_empty_log(&store)?;
+        let deleted = queues.apply(&store, &topics, &mut target.state.queues)?;
+        self.compare(&target, &store, queues, &topics)?;
+        store.close()?;
+        target.enter(Stage::Finished(SourceEnd::of(disk, source, cursor.position)?))?;
+
+        if !deleted.is_empty() {
+            self.host.say(&format!("Left out the messages of deleted topics: {}.", deleted.join(", ")));
+        }
+        if let Some(at) = leftover {
+            self.host.say(&format!("The bytes from offset {at} on are no part of the log: a truncation or a torn write left them."));
+        }
+        if source.mode == Mode::Controller && (1..position.offset).contains(&source.confirmed) {
+            let (bytes, from) = (size(position.offset - source.confirmed), source.confirmed);
+            self.host.say(&format!("The log has an uncommitted tail of {bytes} from offset {from} on, which no slave had confirmed. It is kept."));
+        }
+        let age_ms = fetched.zip(cursor.last).map_or(0, |(fetched, last)| last.stored_ms - fetched.at_ms);
+        if age_ms > FETCHED_WITHIN_MS {
+            self.warn(&format!(
+                "the tables from RocksDB are {} s older than the last message, and lack what changed since. To renew them, start \
+                 RocketMQ and use --follow",
+                age_ms / 1000
+            ));
+        }
+        self.host.say(&format!("The import is finished. The log ends at {position}."));
+        if source.mode != Mode::Classic {
+            self.host
+                .say(&format!("On each other replica, run: mqbroker import -c <its file> --join {position}"));
+        }
+        self.say_how_to_start(source, &target, "Start this broker");
+        Ok(Outcome::Finished(position))
+    }
+
+    /// Asks those who still run. `join` compares the stopped replicas.
+    fn check_newest(
+        &self,
+        source: &Source,
+        cursor: &Cursor,
+        position: LogPosition,
+    ) -> Result<(), ImportError> {
+        match source.mode {
+            Mode::Classic => Ok(()),
+            Mode::Controller => controller::ask(&*self.disk, self.host, self.settings, position),
+            Mode::DLedger { .. } => dledger::ask_peers(
+                self.host,
+                &self.settings.config.raft,
+                position,
+                cursor.last.and_then(|last| last.index),
+            ),
+        }
+    }
+
+    /// Checks that the queues still end where the rounds left them, and prints what the rounds have compared.
+    fn compare(
+        &self,
+        target: &Target,
+        store: &MessageStore,
+        theirs: &SourceQueues,
+        topics: &BTreeSet<String>,
+    ) -> Result<(), ImportError> {
+        let (mut messages, mut count) = (0, 0);
+        for (topic, queues) in &target.state.queues {
+            for (&queue_id, tally) in queues {
+                let (name, end) =
+                    (format!("queue {queue_id} of topic {topic}"), store.max_offset(topic, queue_id));
+                if end != tally.end {
+                    let difference =
+                        format!("it ended at offset {} when it was compared, and ends at {end}", tally.end);
+                    return Err(ImportError::Mismatch {
+                        path: target.path.clone(),
+                        topic: topic.clone(),
+                        queue_id,
+                        difference,
+                    });
+                }
+                if let Some(theirs) = theirs.end(topic, queue_id).filter(|theirs| *theirs > end) {
+                    self.warn(&format!(
+                        "{name} ends at offset {theirs} in RocketMQ, and the log has its messages up to {end}"
+                    ));
+                }
+                if tally.moved > 0 {
+                    self.warn(&format!(
+                        "RocketMQ assigned offsets of {name} twice. {} messages are at later offsets",
+                        tally.moved
+                    ));
+                }
+                (messages, count) = (messages + tally.count, count + 1);
+            }
+            if !topics.contains(topic) && !topic::is_system(topic) {
+                self.warn(&format!(
+                    "topic {topic} has messages and no configuration: create it with mqadmin updateTopic"
+                ));
+            }
+        }
+        self.warn_of_pop(target);
+        self.host.say(&format!("Counts and checksums are equal: {messages} messages in {count} queues."));
+        Ok(())
+    }
+
+    fn warn_of_pop(&self, target: &Target) {
+        if target.state.queues.keys().any(|topic| topic.starts_with(REVIVE_PREFIX)) {
+            self.warn(
+                "POP or gRPC consumers have used this broker. Messages that they have not acknowledged, or that wait for a retry, \
+                 when RocketMQ stops are not redelivered: let these groups finish first, or reset their offsets after the move",
+            );
+        }
+    }
+
+    fn say_how_to_start(&self, source: &Source, target: &Target, what: &str) {
+        if source.mode == Mode::Controller && !self.settings.config.raft.enabled {
+            self.host.say("In the file, replace the controller's keys by enableDLegerCommitLog, dLegerGroup, dLegerPeers and dLegerSelfId.");
+        }
+        let is_found = startup::places(&source.root).contains(&target.path);
+        let path = if is_found {
+            String::new()
+        } else {
+            format!(" --set storePathRootDir={}", target.path.display())
+        };
+        self.host.say(&format!("{what}: mqbroker -c <the same file>{path}"));
+    }
+
+    fn warn(&self, text: &str) {
+        self.host.say(&format!("Warning: {text}."));
+    }
+}

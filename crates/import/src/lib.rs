@@ -1,0 +1,27 @@
+//! `mqbroker import`: writes a new store from that of a RocketMQ broker in DLedger mode, in controller mode, or with RocksDB.
+//!
+//! The result is a classic store, which founds a Raft group or serves as a master. Always true: the source is only read, every
+//! message keeps its physical offset, and an import that is killed continues where it was (docs/adr/0046-import.md).
+
+mod controller;
+mod dledger;
+mod error;
+mod host;
+mod import;
+mod log_position;
+mod queue_ends;
+mod settings;
+mod source;
+mod source_reader;
+mod startup;
+mod state;
+mod tables;
+mod tally;
+mod target;
+
+pub use error::ImportError;
+pub use host::Host;
+pub use import::{Import, Outcome};
+pub use log_position::LogPosition;
+pub use settings::Settings;
+pub use startup::use_imported_store;

@@ -1,0 +1,55 @@
+//! The configuration file of the RocketMQ broker, with the keys that a Trireme broker refuses or ignores.
+
+use std::path::PathBuf;
+
+use config::Config;
+use daemon::Properties;
+
+use crate::error::ImportError;
+
+/// What an import reads from `broker.conf`.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The keys that Trireme has too. Its paths are those of the source.
+    pub config: Config,
+    pub(crate) dledger_data: Option<PathBuf>,
+    pub(crate) epoch_file: PathBuf,
+    pub(crate) identity_file: PathBuf,
+    pub(crate) controllers: Vec<String>,
+    pub(crate) has_tables_in_rocksdb: bool,
+    pub(crate) has_queues_in_rocksdb: bool,
+}
+
+impl Settings {
+    /// Parses a file. Keys of features that cannot be imported are refused as at startup.
+    pub fn parse(mut properties: Properties) -> Result<Self, ImportError> {
+        let mut take = |key| {
+            properties.remove(key).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+        };
+        let has_rocksdb = take("storeType").is_some_and(|kind| kind.eq_ignore_ascii_case("defaultRocksDB"));
+        let has_second_version = take("configManagerVersion").is_some_and(|version| version == "v2");
+        let dledger_data = take("storePathDLedgerCommitLog").map(PathBuf::from);
+        let (epoch_file, identity_file) = (take("storePathEpochFile"), take("storePathBrokerIdentity"));
+        let controllers = take("controllerAddr").unwrap_or_default();
+        take("enableControllerMode");
+        take("allAckInSyncStateSet");
+        let (config, _) = Config::parse(&properties)?;
+        let path =
+            |given: Option<String>, name| given.map_or_else(|| config.root_dir().join(name), PathBuf::from);
+        let controllers = controllers.split(';').map(str::trim).filter(|address| !address.is_empty());
+        Ok(Self {
+            dledger_data,
+            epoch_file: path(epoch_file, "epochFileCheckpoint"),
+            identity_file: path(identity_file, "brokerIdentity"),
+            controllers: controllers.map(str::to_owned).collect(),
+            has_tables_in_rocksdb: has_rocksdb || has_second_version,
+            has_queues_in_rocksdb: has_rocksdb,
+            config,
+        })
+    }
+
+    /// The new store, unless the operator names another directory: beside the old one, where a start finds it.
+    pub fn default_target(&self) -> PathBuf {
+        crate::startup::beside(&self.config.root_dir())
+    }
+}

@@ -1,0 +1,240 @@
+//! The store of the RocketMQ broker as it is at one moment: its mode, whether the broker runs, and the files of its log.
+//!
+//! Always true: what limits the reading of a running broker's log is sampled here, before any byte of the log is read.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use disk::{Disk, DiskLock, OpenHow, read_whole};
+
+use crate::dledger::{self, long};
+use crate::error::{ImportError, failed};
+use crate::settings::Settings;
+
+/// Source: RocketMQ 5.3.3 `UtilAll.offset2FileName`.
+const NAME_DIGITS: usize = 20;
+
+/// Directories of features that Trireme lacks. Their topics would be served as ordinary ones, with wrong offsets.
+const UNSUPPORTED: [(&str, &str); 3] = [
+    ("batchconsumequeue", "Trireme has no topics with queue.type=BatchCQ. Delete these topics first"),
+    (
+        "compaction/compactionLog",
+        "Trireme has no topics with cleanup.policy=COMPACTION. Delete these topics first",
+    ),
+    ("raft", "this is the store of a Trireme replica"),
+];
+
+/// How the broker replicated its log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// A master, with slaves or without.
+    Classic,
+    Controller,
+    /// With the directory of DLedger's index and checkpoint, and the last entry that is known to be committed.
+    DLedger {
+        directory: PathBuf,
+        committed: Option<u64>,
+    },
+}
+
+/// A file that is named by the offset of its first byte.
+#[derive(Debug, Clone)]
+pub(crate) struct NumberedFile {
+    pub(crate) path: PathBuf,
+    pub(crate) start: u64,
+    pub(crate) bytes: u64,
+}
+
+/// The source of an import.
+#[derive(Debug)]
+pub(crate) struct Source {
+    pub(crate) root: PathBuf,
+    pub(crate) mode: Mode,
+    pub(crate) segment_bytes: u64,
+    /// The files of the log without gaps, up to the last one that was written to.
+    pub(crate) segments: Vec<NumberedFile>,
+    /// From this offset on the log has DLedger's format.
+    pub(crate) dledger_from: u64,
+    /// The directory that RocketMQ appends to.
+    pub(crate) log_directory: PathBuf,
+    pub(crate) is_running: bool,
+    /// Whether the broker was shut down gracefully.
+    pub(crate) is_clean: bool,
+    /// The store time of the last flushed message, from the checkpoint.
+    pub(crate) flushed_ms: i64,
+    /// In controller mode: the offset up to which the slaves have confirmed the log, from the checkpoint.
+    pub(crate) confirmed: u64,
+    /// Keeps a stopped broker from starting.
+    _lock: Option<DiskLock>,
+}
+
+impl Source {
+    pub(crate) fn open(disk: &dyn Disk, settings: &Settings) -> Result<Self, ImportError> {
+        let config = &settings.config;
+        let root = config.root_dir();
+        if !disk.exists(&root.join("checkpoint")) {
+            return Err(ImportError::NoStore { path: root });
+        }
+        for (name, what) in UNSUPPORTED {
+            let path = root.join(name);
+            if disk.list(&path).is_ok_and(|entries| !entries.is_empty()) {
+                return Err(ImportError::Unsupported { path, what });
+            }
+        }
+        let (is_running, lock) = lock(disk, &root)?;
+        let checkpoint = read_whole(disk, &root.join("checkpoint"))?.unwrap_or_default();
+        let (mode, dledger_data) = mode(disk, settings)?;
+        let mut segments = numbered_files(disk, &config.commit_log_dir())?;
+        let of_dledger =
+            dledger_data.as_ref().map(|data| numbered_files(disk, data)).transpose()?.unwrap_or_default();
+        let dledger_from = of_dledger.first().map_or(u64::MAX, |file| file.start);
+        for unused in segments.extract_if(.., |file| file.start >= dledger_from) {
+            if is_written(disk, &unused)? {
+                let what = "it and DLedger's log both have messages at these offsets. Remove the one that the broker does not use";
+                return Err(ImportError::Unsupported { path: unused.path, what });
+            }
+        }
+        segments.extend(of_dledger);
+        // RocketMQ allocates files ahead.
+        while segments.last().map(|last| is_written(disk, last)).transpose()? == Some(false) {
+            segments.pop();
+        }
+        let segment_bytes = config.store.commit_log_segment.0;
+        check_sequence(&segments, segment_bytes)?;
+        Ok(Self {
+            mode,
+            segment_bytes,
+            segments,
+            dledger_from,
+            log_directory: dledger_data.unwrap_or_else(|| config.commit_log_dir()),
+            is_running,
+            is_clean: !disk.exists(&root.join("abort")),
+            flushed_ms: long(&checkpoint, 0).unwrap_or(0).cast_signed(),
+            confirmed: u64::try_from(long(&checkpoint, 32).unwrap_or(0).cast_signed()).unwrap_or(0),
+            root,
+            _lock: lock,
+        })
+    }
+
+    /// The offset of the first byte that has not expired.
+    pub(crate) fn start(&self) -> u64 {
+        self.segments.first().map_or(0, |first| first.start)
+    }
+
+    /// The end of the last file.
+    pub(crate) fn files_end(&self) -> u64 {
+        self.segments.last().map_or(0, |last| last.start + self.segment_bytes)
+    }
+
+    /// The file that holds this offset.
+    pub(crate) fn segment(&self, position: u64) -> Option<&NumberedFile> {
+        let nth = position.checked_sub(self.start())? / self.segment_bytes;
+        self.segments.get(usize::try_from(nth).ok()?)
+    }
+
+    /// The error for what lies at an offset of the log.
+    pub(crate) fn damaged(&self, position: u64, reason: String) -> ImportError {
+        let at = position % self.segment_bytes;
+        let named = || self.log_directory.join(file_name(position - at));
+        let path = self.segment(position).map_or_else(named, |file| file.path.clone());
+        ImportError::Damaged { path, at, position, reason }
+    }
+}
+
+/// Whether RocketMQ runs on the store, and otherwise its lock.
+fn lock(disk: &dyn Disk, root: &Path) -> Result<(bool, Option<DiskLock>), ImportError> {
+    let path = root.join("lock");
+    if !disk.exists(&path) {
+        return Ok((false, None));
+    }
+    match disk.lock(&path) {
+        Ok(lock) => Ok((false, Some(lock))),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok((true, None)),
+        // A read-only store cannot be locked. Without `abort` it was closed.
+        Err(error)
+            if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
+                && !disk.exists(&root.join("abort")) =>
+        {
+            Ok((false, None))
+        }
+        Err(error) => Err(failed("lock", &path)(error)),
+    }
+}
+
+/// The mode, and the directory of DLedger's entries. The files decide, because the operator may have added the keys of a Raft
+/// group to the configuration already.
+fn mode(disk: &dyn Disk, settings: &Settings) -> Result<(Mode, Option<PathBuf>), ImportError> {
+    let (root, keys) = (settings.config.root_dir(), &settings.config.raft);
+    let directory = root.join(format!("dledger-{}", keys.self_id));
+    if keys.enabled && disk.exists(&directory) {
+        let data = settings.dledger_data.clone().unwrap_or_else(|| directory.join("data"));
+        if settings.dledger_data.is_some() && !disk.exists(&data) {
+            return Err(ImportError::NoStore { path: data });
+        }
+        let committed = dledger::committed_index(disk, &directory);
+        return Ok((Mode::DLedger { directory, committed }, Some(data)));
+    }
+    if disk.exists(&settings.epoch_file) && disk.exists(&settings.identity_file) {
+        return Ok((Mode::Controller, None));
+    }
+    let entries = disk.list(&root).map_err(failed("list", &root))?;
+    if let Some(other) = entries.iter().find(|entry| entry.is_directory && entry.name.starts_with("dledger-"))
+    {
+        let what = "enableDLegerCommitLog and dLegerSelfId do not name it. Use the configuration file of this replica";
+        return Err(ImportError::Unsupported { path: root.join(&other.name), what });
+    }
+    Ok((Mode::Classic, None))
+}
+
+fn check_sequence(segments: &[NumberedFile], segment_bytes: u64) -> Result<(), ImportError> {
+    if let Some(file) =
+        segments.iter().find(|file| file.bytes != segment_bytes || file.start % segment_bytes != 0)
+    {
+        return Err(ImportError::SegmentSize {
+            path: file.path.clone(),
+            found: file.bytes,
+            configured: segment_bytes,
+        });
+    }
+    match segments.windows(2).find(|pair| pair[0].start + segment_bytes != pair[1].start) {
+        Some(pair) => Err(ImportError::SegmentMissing {
+            path: pair[1].path.with_file_name(file_name(pair[0].start + segment_bytes)),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn file_name(start: u64) -> String {
+    format!("{start:0NAME_DIGITS$}")
+}
+
+/// Whether anything was written to a file of a log. A damaged first sector must not make it pass for an unused one.
+pub(crate) fn is_written(disk: &dyn Disk, file: &NumberedFile) -> Result<bool, ImportError> {
+    const LOOKED_AT: usize = 64 << 10;
+    Ok(read_at(disk, &file.path, 0, LOOKED_AT)?.iter().any(|byte| *byte != 0))
+}
+
+/// The files of a log or a queue in the order of their offsets; none if the directory is missing.
+pub(crate) fn numbered_files(disk: &dyn Disk, directory: &Path) -> Result<Vec<NumberedFile>, ImportError> {
+    if !disk.exists(directory) {
+        return Ok(Vec::new());
+    }
+    let entries = disk.list(directory).map_err(failed("list", directory))?;
+    let files = entries.into_iter().filter(|entry| !entry.is_directory && entry.name.len() == NAME_DIGITS);
+    let numbered = files.filter_map(|entry| {
+        Some(NumberedFile {
+            start: entry.name.parse().ok()?,
+            path: directory.join(entry.name),
+            bytes: entry.bytes,
+        })
+    });
+    Ok(numbered.collect())
+}
+
+/// Up to `len` bytes of a file.
+pub(crate) fn read_at(disk: &dyn Disk, path: &Path, at: u64, len: usize) -> Result<Vec<u8>, ImportError> {
+    let mut bytes = vec![0; len];
+    let read = disk.open(path, OpenHow::Read).and_then(|file| file.read_at(at, &mut bytes));
+    bytes.truncate(read.map_err(failed("read", path))?);
+    Ok(bytes)
+}

@@ -1,0 +1,318 @@
+//! Reads the source's log entry by entry, checks each, and returns it as the bytes of a classic log with the same offsets.
+//!
+//! Always true: the log ends only where nothing says that it goes on. Neither RocketMQ nor DLedger erases what it truncates, so
+//! bytes after the end are no damage by themselves. Of a running broker only what is committed or flushed is read.
+
+use disk::Disk;
+use protocol::message::{FILLER_BYTES_MIN, MAGIC_FILLER, MAGIC_V1, MAGIC_V2, MessageView};
+use serde::{Deserialize, Serialize};
+
+use crate::controller;
+use crate::dledger::{self, HEADER_BYTES, Header, word};
+use crate::error::ImportError;
+use crate::log_position::LogPosition;
+use crate::settings::Settings;
+use crate::source::{Mode, Source, read_at};
+
+/// How much is read at once; a longer entry is read whole.
+const CHUNK_BYTES: usize = 1 << 20;
+/// The store takes no longer message.
+const ENTRY_BYTES_MAX: usize = 16 << 20;
+/// So many bytes at the start of an entry identify it: they hold its term, index, body checksum and store time.
+const HEAD_BYTES: usize = 128;
+
+/// How far the log has been read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    /// Where the next entry begins.
+    pub(crate) position: u64,
+    /// The entry before, unless there is none.
+    pub(crate) last: Option<Entry>,
+}
+
+/// An entry of DLedger, or a message of a classic log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    position: u64,
+    bytes: usize,
+    head: u32,
+    term: u64,
+    pub(crate) index: Option<u64>,
+    /// The store time of its message, or of the message before it.
+    pub(crate) stored_ms: i64,
+}
+
+impl Cursor {
+    pub(crate) fn at(position: u64) -> Self {
+        Self { position, last: None }
+    }
+
+    /// The offset after the last entry.
+    pub(crate) fn end(&self) -> u64 {
+        self.last.map_or(0, |last| last.position + last.bytes as u64)
+    }
+
+    /// Whether the source still has the last entry, or has deleted nothing after it.
+    pub(crate) fn is_in(&self, disk: &dyn Disk, source: &Source) -> Result<bool, ImportError> {
+        let Some(last) = self.last.filter(|last| last.position >= source.start()) else {
+            return Ok(self.position >= source.start());
+        };
+        let Some(file) = source.segment(last.position) else { return Ok(false) };
+        let head = read_at(disk, &file.path, last.position - file.start, last.bytes.min(HEAD_BYTES))?;
+        Ok(crc32fast::hash(&head) == last.head)
+    }
+
+    /// The cursor as the end of a replica's log.
+    pub(crate) fn log_position(
+        &self,
+        disk: &dyn Disk,
+        source: &Source,
+        settings: &Settings,
+    ) -> Result<LogPosition, ImportError> {
+        let term = match source.mode {
+            Mode::Controller => controller::epoch_at(disk, &settings.epoch_file, self.position)?,
+            Mode::Classic | Mode::DLedger { .. } => self.last.map_or(0, |last| last.term),
+        };
+        Ok(LogPosition { term, offset: self.end() })
+    }
+}
+
+/// What lies at a position.
+enum Step<'a> {
+    /// An entry; one of DLedger may be without a message.
+    Entry(Entry, Option<MessageView<'a>>),
+    /// The unused rest of the file.
+    Filler,
+    /// Something of this size, which was not read whole.
+    Longer(usize),
+    /// An entry of a running broker that may still change.
+    Unsettled,
+    /// No entry that continues the log.
+    Fault(String),
+}
+
+/// A walk through the source's log.
+pub(crate) struct SourceReader<'a> {
+    disk: &'a dyn Disk,
+    source: &'a Source,
+    pub(crate) cursor: Cursor,
+    /// A filler covers the log up to here. The cursor is inside it until then.
+    filled_to: u64,
+    /// Where a stopped broker left bytes after the end of its log.
+    pub(crate) leftover: Option<u64>,
+}
+
+impl<'a> SourceReader<'a> {
+    pub(crate) fn new(disk: &'a dyn Disk, source: &'a Source, cursor: Cursor) -> Self {
+        Self { disk, source, cursor, filled_to: 0, leftover: None }
+    }
+
+    /// Whether a later walk can begin at the cursor.
+    pub(crate) fn is_between_entries(&self) -> bool {
+        self.cursor.position >= self.filled_to
+    }
+
+    /// The bytes from the cursor on, inside one file; `None` at the end. Calls `found` with each message in them.
+    pub(crate) fn next(
+        &mut self,
+        found: &mut impl FnMut(&MessageView<'_>),
+    ) -> Result<Option<Vec<u8>>, ImportError> {
+        let begin = self.cursor.position;
+        if !self.is_between_entries() {
+            let len = (self.filled_to - begin).min(CHUNK_BYTES as u64);
+            self.cursor.position += len;
+            return Ok(Some(vec![0; len as usize]));
+        }
+        let Some(file) = self.source.segment(begin) else { return self.end(None).map(|()| None) };
+        let left = (file.start + self.source.segment_bytes - begin) as usize;
+        let mut bytes = read_at(self.disk, &file.path, begin - file.start, left.min(CHUNK_BYTES))?;
+        let mut at = 0;
+        while at < left {
+            match self.step(&bytes[at..], left - at) {
+                Step::Entry(entry, message) => {
+                    message.iter().for_each(&mut *found);
+                    if entry.index.is_some() {
+                        bytes[at..at + HEADER_BYTES].copy_from_slice(&store::SPACER);
+                    }
+                    at += entry.bytes;
+                    self.cursor = Cursor { position: begin + at as u64, last: Some(entry) };
+                }
+                Step::Filler => {
+                    bytes.truncate(at);
+                    bytes.extend(
+                        ((left - at) as u32).to_be_bytes().into_iter().chain(MAGIC_FILLER.to_be_bytes()),
+                    );
+                    (self.cursor.position, self.filled_to) =
+                        (begin + bytes.len() as u64, begin + left as u64);
+                    return Ok(Some(bytes));
+                }
+                _ if at > 0 => break,
+                Step::Longer(len) => {
+                    bytes = read_at(self.disk, &file.path, begin - file.start, len)?;
+                    if bytes.len() < len {
+                        return Err(self.source.damaged(begin, "the file ends inside this entry".to_owned()));
+                    }
+                }
+                Step::Unsettled => return Ok(None),
+                Step::Fault(reason) => {
+                    let is_blank = bytes.iter().all(|byte| *byte == 0);
+                    return self.end((!is_blank).then_some(reason)).map(|()| None);
+                }
+            }
+        }
+        bytes.truncate(at);
+        Ok(Some(bytes))
+    }
+
+    /// Reads what begins at the cursor; its file has `left` bytes more.
+    fn step<'b>(&self, bytes: &'b [u8], left: usize) -> Step<'b> {
+        let (Some(first), Some(second)) = (word(bytes, 0), word(bytes, 4)) else {
+            return need(FILLER_BYTES_MIN, left);
+        };
+        match (self.cursor.position >= self.source.dledger_from, first, second) {
+            (true, dledger::MAGIC_BLANK, len) | (false, len, MAGIC_FILLER) if len as usize == left => {
+                // Only the next file shows that a running broker has settled on ending this one here.
+                let is_last = self.cursor.position + left as u64 == self.source.files_end();
+                if self.source.is_running && is_last { Step::Unsettled } else { Step::Filler }
+            }
+            (true, dledger::MAGIC, len) | (false, len, MAGIC_V1 | MAGIC_V2) if len as usize > bytes.len() => {
+                need(len as usize, left)
+            }
+            (true, dledger::MAGIC, len) => self.dledger_entry(&bytes[..len as usize]),
+            (false, len, MAGIC_V1 | MAGIC_V2) => self.classic_entry(&bytes[..len as usize]),
+            _ => Step::Fault(format!("unknown entry, which begins with {first:08x} {second:08x}")),
+        }
+    }
+
+    fn dledger_entry<'b>(&self, bytes: &'b [u8]) -> Step<'b> {
+        let Some(Header { size, index, term, position, body_size }) = Header::decode(bytes) else {
+            return Step::Fault(format!("an entry of {} bytes is shorter than its header", bytes.len()));
+        };
+        let last = self.cursor.last;
+        if position != self.cursor.position || size - HEADER_BYTES as u32 != body_size {
+            return Step::Fault(format!(
+                "entry {index} claims offset {position}, {size} bytes and a body of {body_size}"
+            ));
+        }
+        if let Some(Entry { index: Some(before), term: term_before, .. }) = last
+            && (index.checked_sub(1) != Some(before) || term < term_before)
+        {
+            return Step::Fault(format!(
+                "entry {index} of term {term} follows entry {before} of term {term_before}"
+            ));
+        }
+        if self.source.is_running
+            && matches!(self.source.mode, Mode::DLedger { committed, .. } if committed < Some(index))
+        {
+            return Step::Unsettled;
+        }
+        // A new leader may append an empty entry.
+        let body = Some(&bytes[HEADER_BYTES..]).filter(|body| !body.is_empty());
+        match body.map(|body| message_at(body, position + HEADER_BYTES as u64)).transpose() {
+            Ok(message) => Step::Entry(
+                Entry { term, index: Some(index), ..self.entry(bytes, message.as_ref()) },
+                message,
+            ),
+            Err(reason) => Step::Fault(format!("entry {index}: {reason}")),
+        }
+    }
+
+    fn classic_entry<'b>(&self, bytes: &'b [u8]) -> Step<'b> {
+        let is_growing = self.source.is_running
+            && self.cursor.position + self.source.segment_bytes >= self.source.files_end();
+        match message_at(bytes, self.cursor.position) {
+            // No checksum covers the properties of a message that is being written.
+            Ok(message) if is_growing && !(1..self.source.flushed_ms).contains(&message.store_timestamp) => {
+                Step::Unsettled
+            }
+            Ok(message) => Step::Entry(self.entry(bytes, Some(&message)), Some(message)),
+            Err(reason) => Step::Fault(reason),
+        }
+    }
+
+    fn entry(&self, bytes: &[u8], message: Option<&MessageView<'_>>) -> Entry {
+        let before = self.cursor.last.map_or(0, |last| last.stored_ms);
+        Entry {
+            position: self.cursor.position,
+            bytes: bytes.len(),
+            head: crc32fast::hash(&bytes[..bytes.len().min(HEAD_BYTES)]),
+            term: 0,
+            index: None,
+            stored_ms: message.map_or(before, |message| message.store_timestamp),
+        }
+    }
+
+    /// Decides whether the log ends at the cursor, where no entry continues it. `fault` describes the bytes there, unless all are
+    /// zero.
+    fn end(&mut self, fault: Option<String>) -> Result<(), ImportError> {
+        let position = self.cursor.position;
+        match self.proof_of_more(fault.is_some())? {
+            Some(proof) => {
+                let fault = fault.unwrap_or_else(|| "no entry is here".to_owned());
+                Err(self.source.damaged(position, format!("{fault}, and {proof}")))
+            }
+            None => {
+                self.leftover = fault.map(|_| position).filter(|_| !self.source.is_running);
+                Ok(())
+            }
+        }
+    }
+
+    /// What shows that the log goes on after the cursor.
+    fn proof_of_more(&self, has_bytes: bool) -> Result<Option<String>, ImportError> {
+        let (source, Cursor { position, last }) = (self.source, self.cursor);
+        if position + source.segment_bytes < source.files_end() {
+            return Ok(Some("the log goes on in the next file".to_owned()));
+        }
+        if source.is_running {
+            return Ok(None);
+        }
+        Ok(match &source.mode {
+            Mode::DLedger { directory, committed } => {
+                let next = last.and_then(|last| last.index).map_or(0, |index| index + 1);
+                let term = last.map_or(0, |last| last.term);
+                match committed.filter(|committed| *committed >= next) {
+                    Some(committed) => Some(format!("the entries up to {committed} are committed")),
+                    None => dledger::is_indexed(self.disk, directory, (next, position), term)?
+                        .then(|| format!("DLedger's index has entry {next}")),
+                }
+            }
+            Mode::Controller if source.confirmed > position => {
+                Some(format!("the log is confirmed up to offset {}", source.confirmed))
+            }
+            // A former master truncates its log, also after it was flushed.
+            Mode::Controller if !has_bytes => None,
+            _ if last.map_or(0, |last| last.stored_ms) < source.flushed_ms => {
+                Some("the checkpoint says that later messages were flushed".to_owned())
+            }
+            Mode::Classic if has_bytes && source.is_clean => {
+                Some("the broker was shut down gracefully".to_owned())
+            }
+            Mode::Classic | Mode::Controller => None,
+        })
+    }
+}
+
+/// The step for something of `len` bytes that was not read whole.
+fn need(len: usize, left: usize) -> Step<'static> {
+    let len_max = left.min(ENTRY_BYTES_MAX);
+    if len <= len_max {
+        Step::Longer(len)
+    } else {
+        Step::Fault(format!("an entry claims {len} bytes, and at most {len_max} fit"))
+    }
+}
+
+/// The sound message that fills these bytes, which lie at `position`.
+fn message_at(bytes: &[u8], position: u64) -> Result<MessageView<'_>, String> {
+    let message = MessageView::parse(bytes).map_err(|error| error.to_string())?;
+    message.verify_crc().map_err(|error| error.to_string())?;
+    if message.bytes.len() != bytes.len() || message.physical_offset != position {
+        let (len, claimed) = (message.bytes.len(), message.physical_offset);
+        return Err(format!("the message claims {len} bytes at offset {claimed}"));
+    }
+    if message.queue_id < 0 || message.topic.is_empty() || message.topic.contains(['\0', '/']) {
+        return Err(format!("the message claims queue {} of topic {:?}", message.queue_id, message.topic));
+    }
+    Ok(message)
+}

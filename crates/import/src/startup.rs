@@ -1,0 +1,65 @@
+//! Lets a broker start on an imported store with RocketMQ's unchanged configuration file.
+//!
+//! Always true: no broker starts on an import that is unfinished, or that lacks what RocketMQ has stored since.
+
+use std::path::{Path, PathBuf};
+
+use config::StoreKeys;
+use daemon::Properties;
+use disk::Disk;
+
+use crate::error::ImportError;
+use crate::state::{Stage, State, absolute};
+
+/// The new store's name inside the old one, and its suffix beside it.
+const NAME: &str = "trireme";
+
+/// The directory beside a store.
+pub(crate) fn beside(root: &Path) -> PathBuf {
+    let mut path = absolute(root).into_os_string();
+    path.push(format!(".{NAME}"));
+    path.into()
+}
+
+/// The directories in which a start looks for the import of a store.
+pub(crate) fn places(root: &Path) -> [PathBuf; 2] {
+    [beside(root), absolute(root).join(NAME)]
+}
+
+/// If `storePathRootDir` is an imported store, or was imported into one of its `places`: changes the settings to those of the new
+/// store, and returns its path.
+pub fn use_imported_store(
+    disk: &dyn Disk,
+    properties: &mut Properties,
+) -> Result<Option<PathBuf>, ImportError> {
+    let root = properties
+        .get("storePathRootDir")
+        .map_or_else(|| StoreKeys::default().root_dir, |root| root.trim().to_owned());
+    let root = absolute(Path::new(&root));
+    let Some((path, state)) = find(disk, &root)? else { return Ok(None) };
+    let (Stage::Finished(end) | Stage::Joined(end)) = state.stage else {
+        return Err(ImportError::Unfinished { path });
+    };
+    // An operator may move the new store, or its log, to where the old one was.
+    if disk.exists(&path.join("commitlog")) {
+        if path != state.source && end.has_moved(disk)? {
+            return Err(ImportError::Outdated { old: end.directory, path });
+        }
+        properties.remove("storePathCommitLog");
+    }
+    properties.remove("storeType");
+    properties.insert("storePathRootDir", path.display().to_string());
+    Ok(Some(path))
+}
+
+fn find(disk: &dyn Disk, root: &Path) -> Result<Option<(PathBuf, State)>, ImportError> {
+    if let Some(state) = State::load(disk, root)? {
+        return Ok(Some((root.to_owned(), state)));
+    }
+    for path in places(root) {
+        if let Some(state) = State::load(disk, &path)?.filter(|state| state.source == root) {
+            return Ok(Some((path, state)));
+        }
+    }
+    Ok(None)
+}

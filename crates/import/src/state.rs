@@ -1,0 +1,109 @@
+//! The file `import.json` in the new store: where the store comes from, how far the import is, and what it has compared.
+//!
+//! Always true: the file claims nothing that is not on the disk, and says `Finished` only after everything else.
+
+use std::path::{Path, PathBuf};
+
+use disk::{Disk, bak_path, read_whole, replace_file};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error::ImportError;
+use crate::source::{Source, is_written, numbered_files, read_at};
+use crate::source_reader::Cursor;
+use crate::tally::{ByQueue, Tally};
+
+/// The name of the file. A replica that finds it forms its group only with all members.
+pub(crate) const STATE_FILE: &str = "import.json";
+/// So many bytes after the end of a log change when an entry is appended.
+const AFTER_END_BYTES: usize = 128;
+
+/// The content of the file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct State {
+    /// The root of the old store.
+    pub(crate) source: PathBuf,
+    pub(crate) stage: Stage,
+    /// The log is copied and compared up to here.
+    pub(crate) cursor: Option<Cursor>,
+    pub(crate) queues: ByQueue<Tally>,
+}
+
+/// How far an import is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Stage {
+    /// No broker may start on the store.
+    Copying,
+    /// The store has everything.
+    Finished(SourceEnd),
+    /// The store is empty, and its replica copies the log of the one that was imported.
+    Joined(SourceEnd),
+}
+
+/// The end of the source's log when it was imported. It shows later whether RocketMQ has run again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SourceEnd {
+    pub(crate) directory: PathBuf,
+    position: u64,
+    /// The start of the last written file in the directory, and the checksum of its bytes at the position.
+    last_file: Option<(u64, u32)>,
+}
+
+impl SourceEnd {
+    pub(crate) fn of(disk: &dyn Disk, source: &Source, position: u64) -> Result<Self, ImportError> {
+        let directory = absolute(&source.log_directory);
+        Ok(Self { last_file: last_file(disk, &directory, position)?, directory, position })
+    }
+
+    /// Whether the log has grown since. A log that was deleted, as a whole or in part, has not.
+    pub(crate) fn has_moved(&self, disk: &dyn Disk) -> Result<bool, ImportError> {
+        Ok(match (last_file(disk, &self.directory, self.position)?, self.last_file) {
+            (Some(now), Some(then)) => now.0 >= then.0 && now != then,
+            (now, _) => now.is_some(),
+        })
+    }
+}
+
+fn last_file(disk: &dyn Disk, directory: &Path, position: u64) -> Result<Option<(u64, u32)>, ImportError> {
+    for file in numbered_files(disk, directory)?.iter().rev() {
+        if is_written(disk, file)? {
+            let after = read_at(disk, &file.path, position.saturating_sub(file.start), AFTER_END_BYTES)?;
+            return Ok(Some((file.start, crc32fast::hash(&after))));
+        }
+    }
+    Ok(None)
+}
+
+impl State {
+    pub(crate) fn new(source: &Path) -> Self {
+        Self { source: absolute(source), stage: Stage::Copying, cursor: None, queues: ByQueue::new() }
+    }
+
+    pub(crate) fn load(disk: &dyn Disk, store: &Path) -> Result<Option<Self>, ImportError> {
+        load_json(disk, &store.join(STATE_FILE))
+    }
+
+    pub(crate) fn save(&self, disk: &dyn Disk, store: &Path) -> Result<(), ImportError> {
+        save_json(disk, &store.join(STATE_FILE), self)
+    }
+}
+
+/// Reads a file of the import; `None` if it was never written. Without hard links a replaced file has only the name of its
+/// backup for a moment.
+pub(crate) fn load_json<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Result<Option<T>, ImportError> {
+    let name = if disk.exists(path) { path.to_owned() } else { bak_path(path) };
+    let Some(text) = read_whole(disk, &name)?.filter(|text| !text.is_empty()) else { return Ok(None) };
+    let malformed =
+        |_| ImportError::Malformed { path: name, expected: "the JSON that mqbroker import writes" };
+    serde_json::from_slice(&text).map_err(malformed)
+}
+
+pub(crate) fn save_json(disk: &dyn Disk, path: &Path, value: &impl Serialize) -> Result<(), ImportError> {
+    let malformed = |_| ImportError::Malformed { path: path.to_owned(), expected: "paths in UTF-8" };
+    Ok(replace_file(disk, path, &serde_json::to_vec(value).map_err(malformed)?)?)
+}
+
+/// The path from the root of the file system, without a trailing slash.
+pub(crate) fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).as_deref().unwrap_or(path).components().collect()
+}

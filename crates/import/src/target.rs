@@ -1,0 +1,219 @@
+//! The new store while it is written. It takes the source's log as a slave takes its master's, and builds its queues and its index.
+//!
+//! Always true: a round ends with its bytes on the disk, compared, and recorded in `import.json`, in this order. After a kill the
+//! store recovers as any other does, and the next round reads again from the recorded cursor.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+
+use bytes::Bytes;
+use disk::{Disk, DiskError, DiskLock};
+use runtime::Runtime;
+use store::{FlushDiskType, Hooks, MessageStore, NoListener, SPACER, StoreConfig, StoreError};
+
+use crate::error::{ImportError, failed, size};
+use crate::host::Host;
+use crate::source::Source;
+use crate::source_reader::{Cursor, SourceReader};
+use crate::state::{STATE_FILE, Stage, State, absolute};
+use crate::tally::Round;
+
+/// A round ends after this many bytes, and at the end of a segment.
+const ROUND_BYTES: u64 = 256 << 20;
+/// How many chunks may wait for the store.
+const IN_FLIGHT_MAX: usize = 8;
+const LOCK_FILE: &str = "import.lock";
+/// A replica creates the first at its start, and a master the second.
+const SIGNS_OF_USE: [&str; 2] = ["raft", "origin"];
+
+/// The directory of the new store, locked.
+pub(crate) struct Target {
+    pub(crate) path: PathBuf,
+    pub(crate) state: State,
+    disk: Arc<dyn Disk>,
+    _lock: DiskLock,
+}
+
+impl Target {
+    /// Takes a directory that is missing, empty, or holds an import of this source which no broker has used.
+    pub(crate) fn take(disk: &Arc<dyn Disk>, path: &Path, source: &Path) -> Result<Self, ImportError> {
+        let path = absolute(path);
+        disk.create_dir_all(&path).map_err(failed("create", &path))?;
+        let is_own = |name: &str| name.starts_with(STATE_FILE) || [LOCK_FILE, "lost+found"].contains(&name);
+        let is_empty =
+            disk.list(&path).map_err(failed("list", &path))?.iter().all(|entry| is_own(&entry.name));
+        if !State::load(&**disk, &path)?
+            .map_or(is_empty, |state| state.source == absolute(source) && state.source != path)
+        {
+            return Err(ImportError::TargetForeign { path });
+        }
+        if SIGNS_OF_USE.iter().any(|name| disk.exists(&path.join(name))) {
+            return Err(ImportError::TargetUsed { path });
+        }
+        let lock = match disk.lock(&path.join(LOCK_FILE)) {
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                return Err(ImportError::TargetLocked { path });
+            }
+            lock => lock.map_err(failed("lock", &path))?,
+        };
+        let state = State::load(&**disk, &path)?.unwrap_or_else(|| State::new(source));
+        Ok(Self { path, state, disk: Arc::clone(disk), _lock: lock })
+    }
+
+    pub(crate) fn enter(&mut self, stage: Stage) -> Result<(), ImportError> {
+        self.state.stage = stage;
+        self.state.save(&*self.disk, &self.path)
+    }
+
+    /// Removes what was copied, and leaves an empty log.
+    pub(crate) fn clear(&mut self) -> Result<(), ImportError> {
+        self.state = State::new(&self.state.source);
+        self.enter(Stage::Copying)?;
+        for entry in self.disk.list(&self.path).map_err(failed("list", &self.path))? {
+            let path = self.path.join(&entry.name);
+            if !entry.name.starts_with(STATE_FILE)
+                && ![LOCK_FILE, "lost+found"].contains(&entry.name.as_str())
+            {
+                let removed = if entry.is_directory {
+                    self.disk.remove_dir_all(&path)
+                } else {
+                    self.disk.remove(&path)
+                };
+                removed.map_err(failed("remove", &path))?;
+            }
+        }
+        let log = self.path.join("commitlog");
+        self.disk.create_dir_all(&log).map_err(failed("create", &log))
+    }
+
+    /// Opens the store. It deletes nothing: the comparison needs every message, and retention is the broker's.
+    pub(crate) fn open_store(
+        &self,
+        config: &StoreConfig,
+        runtime: &Runtime,
+    ) -> Result<Arc<MessageStore>, ImportError> {
+        let mut config = StoreConfig {
+            root: self.path.clone(),
+            commit_log: None,
+            flush: FlushDiskType::Async,
+            ..config.clone()
+        };
+        (config.retention.forced_enabled, config.retention.reserved_hours) = (false, u64::MAX);
+        // After a failure of the disk the store refuses the next call.
+        let hooks = Hooks::new(Arc::new(NoListener), Arc::new(|_| {}), runtime.clone());
+        Ok(MessageStore::open(config, Arc::clone(&self.disk), hooks)?)
+    }
+
+    /// Refuses a copy that would make a broker on this disk delete messages early, RocketMQ included.
+    pub(crate) fn check_space(
+        &self,
+        store: &MessageStore,
+        source: &Source,
+        percent: u8,
+    ) -> Result<(), ImportError> {
+        let has = store.commit_log_max().next_multiple_of(source.segment_bytes).max(source.start());
+        let bytes = source.files_end().saturating_sub(has);
+        let space =
+            self.disk.space(&self.path).map_err(|error| DiskError::io("measure", &self.path, error))?;
+        if bytes > 0 && space.used + bytes > (space.used + space.available) / 100 * u64::from(percent) {
+            return Err(ImportError::NoSpace { path: self.path.clone(), bytes, percent });
+        }
+        Ok(())
+    }
+
+    /// Copies as much of the log as the source offers. Returns where it ends, and where leftover bytes begin.
+    pub(crate) fn copy(
+        &mut self,
+        store: &MessageStore,
+        source: &Source,
+        host: &dyn Host,
+    ) -> Result<(Cursor, Option<u64>), ImportError> {
+        let disk = Arc::clone(&self.disk);
+        let begin = || if store.commit_log_max() > 0 { store.commit_log_min() } else { source.start() };
+        let cursor = self.state.cursor.unwrap_or_else(|| Cursor::at(begin()));
+        let has_lost = self.state.cursor.is_some() && store.commit_log_max() < cursor.position;
+        if has_lost || !cursor.is_in(&*disk, source)? {
+            return Err(self.diverged(cursor.position));
+        }
+        let mut reader = SourceReader::new(&*disk, source, cursor);
+        while self.round(store, &mut reader)? {
+            let (done, all) = (reader.cursor.position - source.start(), source.files_end() - source.start());
+            host.say(&format!("Copied and compared {} of at most {}.", size(done), size(all)));
+        }
+        // An empty log has a spacer, see `fill_empty_log`.
+        if !source.is_running && store.commit_log_max() > reader.cursor.position.max(SPACER.len() as u64) {
+            return Err(self.diverged(store.commit_log_max()));
+        }
+        Ok((reader.cursor, reader.leftover))
+    }
+
+    /// Copies one round; returns whether more may follow.
+    fn round(&mut self, store: &MessageStore, reader: &mut SourceReader<'_>) -> Result<bool, ImportError> {
+        let (start, recovered) = (reader.cursor.position, store.commit_log_max());
+        let segment_end = (start + 1).next_multiple_of(store.segment_bytes());
+        let end = (start + ROUND_BYTES).max(recovered).min(segment_end);
+        let (mut round, mut appends, mut has_more) = (Round::default(), Appends::new(store), true);
+        while reader.cursor.position < end || !reader.is_between_entries() {
+            let position = reader.cursor.position;
+            let Some(bytes) = reader.next(&mut |message| round.add(message))? else {
+                has_more = false;
+                break;
+            };
+            let known = recovered.saturating_sub(position).min(bytes.len() as u64);
+            appends.push(position + known, Bytes::from(bytes).slice(known as usize..))?;
+        }
+        appends.wait(0)?;
+        // The store is ahead if a run was killed beside a stopped broker, which has been started since. A later pass catches up.
+        if reader.cursor.position > start && reader.cursor.position >= recovered.min(segment_end) {
+            store.flush()?;
+            round.compare((store, &self.path), start..reader.cursor.position, &mut self.state.queues)?;
+            self.state.cursor = Some(reader.cursor);
+            self.state.save(&*self.disk, &self.path)?;
+        }
+        Ok(has_more)
+    }
+
+    fn diverged(&self, position: u64) -> ImportError {
+        ImportError::Diverged { path: self.path.clone(), position }
+    }
+}
+
+/// Gives a log without entries a spacer: a replica takes a store with an empty log for a new one, and ignores its tables.
+pub(crate) fn fill_empty_log(store: &MessageStore) -> Result<(), ImportError> {
+    let mut appends = Appends::new(store);
+    if store.commit_log_max() == 0 {
+        appends.push(0, Bytes::from_static(&SPACER))?;
+    }
+    Ok(appends.wait(0)?)
+}
+
+/// Chunks that the store writes and dispatches on its own thread, while the next ones are read.
+struct Appends<'a> {
+    store: &'a MessageStore,
+    waiting: std::collections::VecDeque<mpsc::Receiver<Result<u64, StoreError>>>,
+}
+
+impl<'a> Appends<'a> {
+    fn new(store: &'a MessageStore) -> Self {
+        Self { store, waiting: std::collections::VecDeque::new() }
+    }
+
+    fn push(&mut self, position: u64, bytes: Bytes) -> Result<(), StoreError> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        let (sender, receiver) = mpsc::sync_channel(1);
+        // The receiver is gone after an earlier error, which has been reported.
+        self.store.append_raw(position, vec![bytes], Box::new(move |outcome| drop(sender.send(outcome))))?;
+        self.waiting.push_back(receiver);
+        self.wait(IN_FLIGHT_MAX)
+    }
+
+    /// Waits until at most `left` chunks are in flight.
+    fn wait(&mut self, left: usize) -> Result<(), StoreError> {
+        let count = self.waiting.len().saturating_sub(left);
+        self.waiting
+            .drain(..count)
+            .try_for_each(|done| done.recv().unwrap_or(Err(StoreError::Failed)).map(drop))
+    }
+}

@@ -1,0 +1,89 @@
+//! What the new store holds.
+
+use disk::Disk;
+use protocol::message::MessageView;
+use store::KeyQuery;
+
+use crate::rig::{LAST_LEADER, Rig, SEGMENT_BYTES, assert_says};
+
+#[test]
+fn messages_and_tables_come_along_and_the_source_is_unchanged() {
+    for rig in [Rig::mixed(), Rig::dledger(LAST_LEADER), Rig::controller("b1")] {
+        let before = rig.files(&rig.root);
+        rig.finish();
+        assert_eq!(rig.files(&rig.root), before);
+        let sent = rig.sent();
+        assert_says(&rig.said(), &[&format!("equal: {} messages", sent.len()), "--join"]);
+        assert!(!rig.said().contains("Warning"), "{}", rig.said());
+        rig.assert_serves(&sent);
+        assert_says(&rig.text(&rig.target.join("config/consumerOffset.json")), &["Orders@Billing", "0:7"]);
+        assert_says(&rig.text(&rig.target.join("config/topics.json")), &["Orders"]);
+        let store = rig.open();
+        for sent in &sent {
+            let bytes = store.message_at(sent.position).unwrap().unwrap();
+            let at = (sent.position % SEGMENT_BYTES) as usize;
+            assert_eq!(
+                bytes,
+                before[&rig.segment(sent.position)][at..at + bytes.len()],
+                "every field is kept"
+            );
+            let query =
+                KeyQuery { topic: &sent.topic, key: &sent.body, count_max: 8, begin: 0, end: i64::MAX };
+            let found = store.query(&query).unwrap().messages;
+            assert_eq!(MessageView::parse(&found[0]).unwrap().body, sent.body.as_bytes());
+        }
+    }
+}
+
+#[test]
+fn queues_can_be_rebuilt_from_an_imported_log() {
+    let rig = Rig::dledger(LAST_LEADER);
+    rig.finish();
+    rig.disk.remove_dir_all(&rig.target.join("consumequeue")).unwrap();
+    rig.assert_serves(&rig.sent());
+}
+
+#[test]
+fn a_deleted_topic_does_not_come_back() {
+    let rig = Rig::mixed();
+    rig.finish();
+    assert_says(&rig.said(), &["deleted topics: Gone"]);
+    assert!(!rig.open().has_topic("Gone"));
+}
+
+#[test]
+fn a_queue_whose_files_a_crash_took_keeps_its_messages() {
+    let rig = Rig::dledger(LAST_LEADER);
+    rig.disk.remove_dir_all(&rig.root.join("consumequeue/Old")).unwrap();
+    rig.write(&rig.root.join("abort"), 0, b"1");
+    rig.finish();
+    rig.assert_serves(&rig.sent());
+}
+
+#[test]
+fn queues_keep_their_offsets_when_files_have_expired() {
+    let rig = Rig::dledger(LAST_LEADER);
+    rig.disk.remove(&rig.segment(0)).unwrap();
+    rig.finish();
+    let mut sent = rig.sent();
+    sent.retain(|sent| sent.position >= SEGMENT_BYTES);
+    rig.assert_serves(&sent);
+    let store = rig.open();
+    assert_eq!(
+        (store.min_offset("Old", 1), store.max_offset("Old", 1)),
+        (2, 2),
+        "all its messages have expired"
+    );
+}
+
+#[test]
+fn a_log_without_entries_is_not_taken_for_a_new_store() {
+    let rig = Rig::dledger(LAST_LEADER);
+    for directory in ["data", "index"] {
+        rig.disk.remove_dir_all(&rig.root.join(format!("dledger-{LAST_LEADER}/{directory}"))).unwrap();
+    }
+    assert_says(&rig.refusal(), &["are committed"]);
+    rig.set_committed(-1);
+    assert_eq!(rig.finish(), rig.finish());
+    assert!(rig.open().commit_log_max() > 0);
+}

@@ -1,0 +1,69 @@
+//! Tables that only the running broker can read.
+
+use protocol::RequestCode;
+
+use crate::rig::{Rig, assert_says, success};
+
+/// A broker that responds as RocketMQ 5.5.0 does. All messages of its topic `Idle` have expired.
+fn serving(mut rig: Rig) -> Rig {
+    rig.servers = Box::new(|address, request| {
+        assert_eq!(address, "127.0.0.1:10911");
+        let topic = request.ext_fields.get("topic").unwrap_or_default();
+        let queue = |id| {
+            format!(
+                r#"{{"brokerName":"broker-a","queueId":{id},"topic":"{topic}"}}:{{"maxOffset":15,"minOffset":0}}"#
+            )
+        };
+        Some(success(&match request.request_code()? {
+            RequestCode::GetAllTopicConfig => {
+                r#"{"topicConfigTable":{"Idle":{"topicName":"Idle"},"Orders":{"topicName":"Orders"}}}"#
+                    .to_owned()
+            }
+            RequestCode::GetAllSubscriptionGroupConfig => {
+                r#"{"subscriptionGroupTable":{"Billing":{"groupName":"Billing"}}}"#.to_owned()
+            }
+            RequestCode::GetAllConsumerOffset => {
+                r#"{"offsetTable":{"Orders@Billing":{0:7}},"pullOffsetTable":{}}"#.to_owned()
+            }
+            RequestCode::GetTopicStatsInfo => format!(r#"{{"offsetTable":{{{},{}}}}}"#, queue(0), queue(1)),
+            RequestCode::AuthListUser => r#"[{"password":"secret","username":"bob"}]"#.to_owned(),
+            _ => return None,
+        }))
+    });
+    rig
+}
+
+#[test]
+fn tables_and_queue_ends_are_taken_from_the_running_broker() {
+    let rig = serving(Rig::rocksdb());
+    assert_says(&rig.refusal(), &["topics in RocksDB", "--follow"]);
+    rig.set_running(true);
+    rig.follow().unwrap();
+    rig.finish();
+    rig.assert_serves(&rig.sent());
+    assert_eq!(rig.open().max_offset("Idle", 1), 15);
+    for (file, part) in [("topics", "Idle"), ("subscriptionGroup", "Billing"), ("consumerOffset", "{0:7}")] {
+        assert_says(&rig.text(&rig.target.join(format!("config/{file}.json"))), &[part]);
+    }
+    assert_eq!(rig.start().unwrap().get("storeType"), None);
+}
+
+#[test]
+fn a_broker_that_does_not_return_its_tables_fails_the_run() {
+    let rig = Rig::rocksdb();
+    rig.set_running(true);
+    assert_says(&rig.refusal(), &["failed to fetch the topics", "127.0.0.1:10911", "connection refused"]);
+}
+
+#[test]
+fn users_are_not_left_behind() {
+    let mut rig = serving(Rig::controller("b1"));
+    rig.properties.remove("controllerAddr");
+    rig.properties.insert("authenticationEnabled", "true");
+    rig.write(&rig.root.join("config/users/CURRENT"), 0, b"MANIFEST-000005\n");
+    assert_says(&rig.refusal(), &["users in RocksDB"]);
+    rig.set_running(true);
+    rig.follow().unwrap();
+    rig.finish();
+    assert_says(&rig.text(&rig.target.join("config/users.json")), &["bob"]);
+}
