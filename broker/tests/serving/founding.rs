@@ -76,3 +76,20 @@ async fn a_directory_of_a_replica_without_a_word_in_it_does_not_cost_a_classic_s
     assert_has(&trio.client(trio.leader().await), MESSAGES, 7).await;
     trio.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn replicas_that_joined_an_import_form_no_group_without_the_imported_one() {
+    let mut trio = Trio::unstarted(&[]);
+    fill(&trio, 0).await;
+    for number in 1..3 {
+        trio.disk(number).create_dir_all(&trio.root(number)).expect("made");
+        disk::replace_file(trio.disk(number), &trio.root(number).join("import.json"), b"{}")
+            .expect("written");
+        trio.start_again(number).await;
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    assert!(!trio.leads(1).await && !trio.leads(2).await);
+    trio.start_again(0).await;
+    assert_has(&trio.client(trio.leader().await), MESSAGES, 7).await;
+    trio.stop().await;
+}

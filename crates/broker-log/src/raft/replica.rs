@@ -29,6 +29,8 @@ use crate::{GroupVersion, LogOwner, Opening, OperationError, StoreOrigin};
 
 /// The directory of Raft's own files, under the store's root.
 pub(crate) const DIRECTORY: &str = "raft";
+/// `mqbroker import` leaves this file in the store of each replica.
+const IMPORT_MARK: &str = "import.json";
 /// How long a new group waits for all of its members before a majority forms it.
 const ALL_WITHIN: Duration = Duration::from_secs(10);
 /// How long each member waits for the member before it to form the group.
@@ -61,6 +63,8 @@ pub struct RaftReplica {
     /// The term and the address of a leader that this replica's own log did not learn of yet.
     pub(super) led_elsewhere: Mutex<Option<(u64, String)>>,
     pub(super) history: Mutex<GroupHistory>,
+    /// Whether one member has an imported store. Then no majority forms the group without it.
+    is_of_import: bool,
     /// Where the log was applied when this replica started.
     pub(super) opened_at: u64,
     pub(super) answered: Mutex<AnsweredPart>,
@@ -193,6 +197,7 @@ impl RaftReplica {
             gave_away: GaveAway::default(),
             led_elsewhere: Mutex::default(),
             history: Mutex::default(),
+            is_of_import: disk.exists(&config.root_dir().join(IMPORT_MARK)),
             opened_at,
             answered: Mutex::new(answered),
             gathering: Mutex::default(),
@@ -263,7 +268,7 @@ impl RaftReplica {
     }
 
     fn bootstrap(&self, now: Instant, with_majority: Instant) -> Bootstrap {
-        if now >= with_majority { Bootstrap::Majority } else { Bootstrap::Everybody }
+        if now >= with_majority && !self.is_of_import { Bootstrap::Majority } else { Bootstrap::Everybody }
     }
 
     /// The peers of the configuration by number.
