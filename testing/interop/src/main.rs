@@ -14,6 +14,7 @@ mod driver;
 mod fields;
 mod figures;
 mod grpc;
+mod import;
 mod ports;
 mod prepare;
 mod proxy;
@@ -54,6 +55,8 @@ struct Options {
     quick: bool,
     /// Rows that need more than the classic single master: replica, migrate, masters, group, tools, acl, suite, proxy, grpc,
     /// cluster, streams, check (joined by commas).
+    /// Rows that need more than the classic single master: replica, migrate, import, masters, group, tools, acl, suite, proxy,
+    /// grpc, cluster (joined by commas).
     #[arg(long, value_delimiter = ',')]
     with: Vec<String>,
     /// Put RocketMQ's own servers, of the client's age, where ours would be.
@@ -119,6 +122,8 @@ fn run(options: &Options) -> anyhow::Result<bool> {
         .filter(|row| !(options.lie.is_some() && matches!(row.plan, Plan::Fields)))
         // These rows have no counterpart among RocketMQ's servers, and unit tests show that their checks can fail.
         .filter(|row| !((options.reference || options.lie.is_some()) && matches!(row.plan, Plan::Cluster(_))))
+        // These rows begin with RocketMQ's servers, and end with ours.
+        .filter(|row| !(options.reference && matches!(row.plan, Plan::Import { .. })))
         .collect();
     if options.list {
         for row in &rows {

@@ -9,6 +9,7 @@ use crate::server::{Flavour, Server};
 use crate::stage::{BROKER_NAME, Stage, metrics_port};
 use crate::table::{self, Check, Outcome};
 use crate::{Run, acl, check_migration, cluster, grpc, ports, proxy, signed, sql92, streams, suite, tools};
+use crate::{Run, acl, cluster, grpc, import, ports, proxy, signed, sql92, suite, tools};
 
 /// Messages and bytes of the load that a slave follows: more than two commit-log segments in all.
 const REPLICA_LOAD: (u32, u32) = (900, 24_000);
@@ -58,6 +59,7 @@ fn perform(run: &Run, row: &Row, stage: &mut Stage<'_>, checks: &mut Vec<Check>)
         Plan::HandOver { brokers, end } => hand_over(run, row, stage, checks, brokers, *end),
         Plan::Replica { master, slave } => replica(run, row, stage, checks, master, slave),
         Plan::Migrate { from } => migrate(run, row, stage, checks, from),
+        Plan::Import { origin, version } => import::play(run, row, stage, checks, (*origin, version)),
         Plan::Masters { samples, mode } => masters(run, row, stage, checks, *samples, mode),
         Plan::Pair { scenarios } => pair(run, row, stage, checks, scenarios),
         Plan::Group { flavour, scenarios } => group(run, row, stage, checks, flavour, scenarios),

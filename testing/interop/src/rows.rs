@@ -8,6 +8,7 @@ use crate::scenarios::{
 };
 use crate::server::Flavour;
 use crate::{check_migration, cluster, grpc, proxy, streams, suite};
+use crate::{cluster, grpc, import, proxy, suite};
 
 /// How a broker is ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +78,8 @@ pub(crate) enum Plan {
     Replica { master: Flavour, slave: Flavour },
     /// A slave of ours joins a master under load, takes its place, and becomes a group.
     Migrate { from: Flavour },
+    /// A RocketMQ cluster of this version moves in with `mqbroker import`, and back.
+    Import { origin: import::Origin, version: &'static str },
     /// Two masters, with a slave each or without, from sample files as they are; one master dies and returns.
     Masters { samples: Samples, mode: &'static str },
     /// A master with its slave, and clients that go on when the master comes back.
@@ -171,6 +174,7 @@ impl Row {
             Plan::HandOver { brokers, .. } => (BYSTANDER, brokers.to_vec()),
             Plan::Replica { master, slave } => (BYSTANDER, vec![master.clone(), slave.clone()]),
             Plan::Migrate { from } => (BYSTANDER, vec![from.clone(), OURS]),
+            Plan::Import { version, .. } => (OURS, vec![Flavour::Java(version), OURS]),
             Plan::Masters { .. } | Plan::Pair { .. } | Plan::Kills { .. } => (OURS, vec![OURS]),
             Plan::Group { flavour, .. } => (flavour.clone(), vec![flavour.clone()]),
             Plan::Tools { .. } => (OURS, vec![OURS, JAVA_5]),
@@ -206,8 +210,10 @@ type Rows = fn() -> Vec<Row>;
 pub(crate) fn matrix(quick: bool, with: &[String]) -> Vec<Row> {
     let mut rows = if quick { quick_rows() } else { classic_rows() };
     let more: [(&str, Rows); _] = [
+    let more: [(&str, Rows); 11] = [
         ("replica", replica_rows),
         ("migrate", migrate_rows),
+        ("import", import::rows),
         ("masters", masters_rows),
         ("group", group_rows),
         ("tools", tools_rows),

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::{Run, prepare, wire};
 
 /// How long a JVM on a busy machine may take to be ready, or to end when asked to.
-const WAIT_MAX: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(180);
 
 /// Time between two checks of a condition.
 const GLANCE: Duration = Duration::from_millis(20);
@@ -109,6 +109,16 @@ impl Server {
         self.directory.join("output.txt")
     }
 
+    /// The file with its settings, as it was last started.
+    pub(crate) fn config_file(&self) -> PathBuf {
+        self.directory.join("server.properties")
+    }
+
+    /// Where our programs are.
+    pub(crate) fn binaries(&self) -> &Path {
+        &self.binaries
+    }
+
     /// Starts the process and waits until it answers (a broker: until the name server lists it).
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
         anyhow::ensure!(self.process.is_none(), "{} runs already", self.name);
@@ -124,7 +134,7 @@ impl Server {
 
     fn start_once(&mut self) -> anyhow::Result<()> {
         std::fs::create_dir_all(&self.directory)?;
-        let file = self.directory.join("server.properties");
+        let file = self.config_file();
         write_settings(&file, &self.settings)?;
         let output = OpenOptions::new().create(true).append(true).open(self.log())?;
         let mut command = self.command(&file)?;

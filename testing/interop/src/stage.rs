@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
 
 use crate::server::{Environment, Flavour, Role, Server};
-use crate::{Run, certificates, compare, ports, wire};
+use crate::{Run, certificates, compare, import, ports, wire};
 
 /// The broker name that all brokers of a row share.
 pub(crate) const BROKER_NAME: &str = "interop-broker";
@@ -32,13 +32,22 @@ pub(crate) struct Stage<'a> {
     namesrv: u16,
     /// TLS settings of every broker of ours.
     tls: Vec<(&'static str, String)>,
+    /// The cluster that this row imports.
+    pub(crate) moving: Option<import::Move>,
 }
 
 impl<'a> Stage<'a> {
     /// An empty stage.
     pub(crate) fn new(run: &'a Run) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new().prefix("trireme-interop-").tempdir()?;
-        Ok(Self { run, directory, servers: BTreeMap::new(), namesrv: ports::take()?, tls: Vec::new() })
+        Ok(Self {
+            run,
+            directory,
+            servers: BTreeMap::new(),
+            namesrv: ports::take()?,
+            tls: Vec::new(),
+            moving: None,
+        })
     }
 
     /// From now on brokers of ours speak TLS: among themselves with certificates, with clients as `mode` says.
@@ -236,6 +245,16 @@ impl<'a> Stage<'a> {
         self.servers.remove(name);
     }
 
+    /// Takes a server off the stage, to start it again as another one.
+    pub(crate) fn take(&mut self, name: &str) -> Option<Server> {
+        self.servers.remove(name)
+    }
+
+    /// All servers, by name.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.servers.values()
+    }
+
     /// Executes a scenario's request: a command and its arguments.
     pub(crate) fn obey(&mut self, request: &str) -> anyhow::Result<String> {
         let words: Vec<&str> = request.split(' ').collect();
@@ -246,6 +265,7 @@ impl<'a> Stage<'a> {
             ["pause", name] => self.server(name)?.pause()?,
             ["resume", name] => self.server(name)?.resume()?,
             ["hand-over", name] => wire::hand_over(self.server(name)?.port)?,
+            ["import", step] => return import::obey(self, step),
             ["leader"] => return self.leader(),
             ["metrics-port"] => {
                 let leader = self.leader()?;

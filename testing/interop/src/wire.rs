@@ -93,6 +93,11 @@ pub(crate) fn hand_over(port: u16) -> anyhow::Result<()> {
     call(port, RAFT_TRANSFER_LEADER).map(drop)
 }
 
+/// What a controller says about the brokers of a name that are in sync.
+pub(crate) fn sync_state_set(port: u16, broker_name: &str) -> anyhow::Result<String> {
+    call_with(port, 1004, &serde_json::json!({ "brokerName": broker_name }), "")
+}
+
 fn call(port: u16, code: i32) -> anyhow::Result<String> {
     call_with(port, code, &serde_json::json!({}), "")
 }

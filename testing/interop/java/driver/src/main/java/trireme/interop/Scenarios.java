@@ -21,6 +21,7 @@ final class Scenarios {
         AdminMessageScenarios.into(all);
         RestartScenarios.into(all);
         HandOverScenarios.into(all);
+        MoveScenarios.into(all);
         FailoverScenarios.into(all);
         SendsDuringKills.into(all);
         MasterScenarios.into(all);

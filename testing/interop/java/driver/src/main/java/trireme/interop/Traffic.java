@@ -26,6 +26,7 @@ final class Traffic {
     final Ledger orderly;
     final DefaultMQPushConsumer consumer;
     private final World world;
+    private final long pauseMs;
     private final Set<String> acked = ConcurrentHashMap.newKeySet();
     private final Set<String> unknown = ConcurrentHashMap.newKeySet();
     private final ConcurrentHashMap<String, String> placeOf = new ConcurrentHashMap<>();
@@ -43,7 +44,13 @@ final class Traffic {
 
     /** With callbacks, one more thread sends without waiting for answers. */
     Traffic(World world, boolean callbacks) throws Exception {
+        this(world, callbacks, 4);
+    }
+
+    /** Each thread pauses for this long between two sends. */
+    Traffic(World world, boolean callbacks, long pauseMs) throws Exception {
         this.world = world;
+        this.pauseMs = pauseMs;
         topic = world.topic("free", 4);
         ordered = world.topic("ordered", 4);
         concurrent = world.ledger();
@@ -74,7 +81,7 @@ final class Traffic {
                         : producer.send(World.message(to, "*", id, 120),
                             (queues, m, k) -> queues.get((Integer) k % queues.size()), key);
                     note(id, result);
-                    Thread.sleep(4);
+                    Thread.sleep(pauseMs);
                 } catch (InterruptedException ended) {
                     return;
                 } catch (Exception failed) {
@@ -104,7 +111,7 @@ final class Traffic {
                             open.decrementAndGet();
                         }
                     });
-                    Thread.sleep(4);
+                    Thread.sleep(pauseMs);
                 } catch (InterruptedException ended) {
                     return;
                 } catch (Exception failed) {

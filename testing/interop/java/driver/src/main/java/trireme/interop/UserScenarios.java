@@ -11,7 +11,7 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 
 /** mqadmin's commands for users and what they may do, and what clients can do afterwards. */
 final class UserScenarios {
-    private static final String PASSWORD = "bob-secret";
+    static final String PASSWORD = "bob-secret";
     private static final int NO_PERMISSION = 16;
     /** What brokers of RocketMQ 4 answer when permission is missing. */
     private static final int SYSTEM_ERROR = 1;
@@ -97,7 +97,7 @@ final class UserScenarios {
         admin.says(all, "success");
     }
 
-    private static void may(World world, Report report, String user, String mine, String other, String when) throws Exception {
+    static void may(World world, Report report, String user, String mine, String other, String when) throws Exception {
         World.within(World.TIMEOUT_MS, () -> sends(world, user, PASSWORD, mine) == 0);
         report.equal(0, sends(world, user, PASSWORD, mine), when);
         report.equal(NO_PERMISSION, sends(world, user, PASSWORD, other), when + ", another topic");

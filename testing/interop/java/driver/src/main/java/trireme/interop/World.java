@@ -150,6 +150,9 @@ final class World implements AutoCloseable {
         client.setClientIP("127.0.0.1");
         // A 5.x client whose first heartbeat loses a race inside it is unknown to the broker until its next one.
         client.setHeartbeatBrokerInterval(3_000);
+        if (options.containsKey("poll-ms")) {
+            client.setPollNameServerInterval(Integer.parseInt(options.get("poll-ms")));
+        }
         client.setInstanceName(prefix + "-" + scenario + "-" + INSTANCES.incrementAndGet());
         return client;
     }

@@ -1,0 +1,285 @@
+//! Rows in which a RocketMQ cluster moves in with `mqbroker import`, by the steps of docs/migration.md.
+//!
+//! The scenario `move-in` keeps its clients running, and requests each step with `import <step>`.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+
+use crate::driver::Process;
+use crate::row::play_scenarios;
+use crate::rows::{Plan, Row};
+use crate::server::{Flavour, Role, Server};
+use crate::stage::{BROKER_NAME, Stage, overlaid, retrying};
+use crate::table::Check;
+use crate::{Run, acl, ports, wire};
+
+const FINISHED: &str = "The import is finished. The log ends at ";
+const CONTROLLER_KEYS: [&str; 3] = ["enableControllerMode", "controllerAddr", "allAckInSyncStateSet"];
+
+/// The mode of the RocketMQ cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// Three replicas.
+    DLedger,
+    /// A master and a slave, whose controller runs in the name server. The third replica of the new group is a new machine.
+    Controller,
+    /// One broker with users.
+    RocksDb,
+}
+
+pub(crate) fn rows() -> Vec<Row> {
+    let row = |name, origin, version, client| {
+        Row::new(format!("import: {name} {version}"), client, Plan::Import { origin, version })
+    };
+    vec![
+        row("DLedger", Origin::DLedger, "4.9.7", "4.9.8"),
+        row("DLedger", Origin::DLedger, "5.3.3", "5.5.0"),
+        row("controller mode", Origin::Controller, "5.3.3", "5.5.0"),
+        row("RocksDB", Origin::RocksDb, "5.5.0", "5.5.0"),
+    ]
+}
+
+/// What the steps of a row share.
+#[derive(Debug, Clone)]
+pub(crate) struct Move {
+    origin: Origin,
+    java: Flavour,
+    /// RocketMQ's brokers, with their settings.
+    brokers: Vec<(String, Vec<(String, String)>)>,
+    /// The ports of the replicas n0, n1 and n2.
+    ports: [u16; 3],
+}
+
+impl Move {
+    fn names(&self) -> Vec<String> {
+        self.brokers.iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    fn raft_keys(&self, name: &str) -> Vec<(&'static str, String)> {
+        let peers = self.ports.iter().enumerate().map(|(n, port)| format!("n{n}-127.0.0.1:{}", port + 2));
+        vec![
+            ("enableDLegerCommitLog", "true".to_owned()),
+            ("dLegerGroup", BROKER_NAME.to_owned()),
+            ("dLegerPeers", peers.collect::<Vec<_>>().join(";")),
+            ("dLegerSelfId", name.to_owned()),
+        ]
+    }
+}
+
+/// RocketMQ ignores the first key.
+fn common_keys() -> [(&'static str, String); 2] {
+    [("grpcServerPort", "0".to_owned()), ("mappedFileSizeCommitLog", (8 << 20).to_string())]
+}
+
+pub(crate) fn play(
+    run: &Run,
+    row: &Row,
+    stage: &mut Stage<'_>,
+    checks: &mut Vec<Check>,
+    (origin, version): (Origin, &'static str),
+) -> anyhow::Result<()> {
+    let ports = [ports::take()?, ports::take()?, ports::take()?];
+    let mut plan = Move { origin, java: Flavour::Java(version), brokers: Vec::new(), ports };
+    let controller = format!("127.0.0.1:{}", stage.namesrv_port() + 2);
+    if origin == Origin::Controller {
+        let keys = [
+            ("enableControllerInNamesrv", "true".to_owned()),
+            ("controllerDLegerGroup", "controller".to_owned()),
+            ("controllerDLegerPeers", format!("n0-{controller}")),
+            ("controllerDLegerSelfId", "n0".to_owned()),
+            ("controllerStorePath", stage.path().join("controller").display().to_string()),
+            ("mappedFileSize", (1 << 20).to_string()),
+        ];
+        stage.start_namesrv_with(plan.java.clone(), &keys)?;
+    } else {
+        stage.start_namesrv(Flavour::Ours)?;
+    }
+    let count = match origin {
+        Origin::DLedger => 3,
+        Origin::Controller => 2,
+        Origin::RocksDb => 1,
+    };
+    let mut servers = Vec::new();
+    for (n, port) in ports.into_iter().enumerate().take(count) {
+        let name = format!("n{n}");
+        let mut keys = match origin {
+            Origin::DLedger => plan.raft_keys(&name),
+            Origin::Controller => {
+                CONTROLLER_KEYS.into_iter().zip(["true", &controller, "true"].map(str::to_owned)).collect()
+            }
+            Origin::RocksDb => [acl::users(), vec![("storeType", "defaultRocksDB".to_owned())]].concat(),
+        };
+        keys.extend(common_keys());
+        let server =
+            stage.broker(&name, plan.java.clone(), port, &stage.path().join(format!("store-{name}")), &keys);
+        plan.brokers.push((name, server.settings.clone()));
+        servers.push(server);
+    }
+    stage.add_all(servers)?;
+    stage.moving = Some(plan.clone());
+    let yes = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
+    let mut options = vec![
+        ("replicas", yes(count > 1)),
+        ("timers", yes(version.starts_with('5'))),
+        ("poll-ms", "1000".to_owned()),
+    ];
+    options.extend((origin == Origin::RocksDb).then(|| ("user", acl::ADMINISTRATOR.to_owned())));
+    play_scenarios(run, row, stage, checks, "v", &["move-in"], &options)?;
+    if checks.iter().all(|check| check.broken.is_empty()) && origin != Origin::Controller {
+        // The scenario has gone back to RocketMQ, and sent a message there.
+        let leader = stage.obey("leader")?;
+        let server = stage.server(&leader)?;
+        let output = Command::new(run.binaries.join("mqbroker"))
+            .arg("-p")
+            .arg("-c")
+            .arg(server.config_file())
+            .output()?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        ensure!(said.contains("since the import"), "a start on the outdated import is not refused: {said}");
+    }
+    Ok(())
+}
+
+/// Executes a step for the scenario.
+pub(crate) fn obey(stage: &mut Stage<'_>, step: &str) -> anyhow::Result<String> {
+    let plan = stage.moving.clone().context("this row imports nothing")?;
+    let leader = stage.obey("leader")?;
+    match step {
+        "wait-in-sync" if plan.origin == Origin::Controller => {
+            retrying("two brokers in the SyncStateSet", || {
+                let in_sync = wire::sync_state_set(stage.namesrv_port() + 2, BROKER_NAME)?;
+                ensure!(in_sync.contains("[1,2]"), "the controller says {in_sync}");
+                Ok(())
+            })?
+        }
+        "wait-in-sync" => {
+            let reached = retrying("an entry of the leader", || committed_index(stage.server(&leader)?))?;
+            for name in plan.names() {
+                retrying("a follower to catch up", || {
+                    ensure!(committed_index(stage.server(&name)?)? >= reached, "{name} lags");
+                    Ok(())
+                })?;
+            }
+        }
+        "pre-copy" => drop(killed_until_done(stage.server(&leader)?, "Caught up")?),
+        "move" => return switch(stage, &plan, &leader),
+        "lose-founder" => {
+            // Only a voter takes the lead, and both replicas become voters together.
+            retrying("a replica that has copied the log", || stage.obey(&format!("hand-over {leader}")))?;
+            stage.server(&leader)?.kill()?;
+        }
+        "go-back" => {
+            let ours: Vec<String> = stage
+                .servers()
+                .filter(|server| server.role == Role::Broker)
+                .map(|server| server.name.clone())
+                .collect();
+            let mut servers: Vec<Server> = ours.iter().filter_map(|name| stage.take(name)).collect();
+            servers.iter_mut().try_for_each(Server::kill)?;
+            servers.truncate(plan.brokers.len());
+            for (server, (_, settings)) in servers.iter_mut().zip(&plan.brokers) {
+                (server.flavour, server.settings) = (plan.java.clone(), settings.clone());
+            }
+            stage.add_all(servers)?;
+        }
+        _ => bail!("an import has no step {step}"),
+    }
+    Ok(String::new())
+}
+
+/// Stops RocketMQ, finishes the import, and starts our brokers with the same files. Returns how long the parts took.
+fn switch(stage: &mut Stage<'_>, plan: &Move, leader: &str) -> anyhow::Result<String> {
+    let mut follow = Process(import(stage.server(leader)?).arg("--follow").stdout(Stdio::piped()).spawn()?);
+    let mut lines =
+        BufReader::new(follow.0.stdout.take().context("no output")?).lines().map_while(Result::ok);
+    ensure!(lines.any(|line| line.starts_with("Caught up")), "--follow ended before it had caught up");
+    let others: Vec<String> = plan.names().into_iter().filter(|name| name != leader).collect();
+    if let Some(first) = others.first() {
+        stage.server(first)?.stop()?;
+        let (is_done, said) = outcome(&mut import(stage.server(first)?))?;
+        let refusal = if plan.origin == Origin::DLedger { "has a newer log" } else { "is the master" };
+        ensure!(
+            !is_done && said.contains(refusal),
+            "the import of a replica that lags is not refused: {said}"
+        );
+    }
+    let began = Instant::now();
+    stage.server(leader)?.stop()?;
+    let stopped = began.elapsed();
+    ensure!(follow.0.wait()?.success(), "--follow failed after {:?}", lines.last());
+    let (said, kills) = killed_until_done(stage.server(leader)?, FINISHED)?;
+    ensure!(!said.contains("Warning"), "{said}");
+    let position =
+        said.split_once(FINISHED).and_then(|(_, rest)| rest.split_once('.')).context("no position")?.0;
+    for name in &others {
+        stage.server(name)?.kill()?;
+        let (is_done, said) = outcome(import(stage.server(name)?).args(["--join", position]))?;
+        ensure!(is_done, "{name} cannot join: {said}");
+    }
+    let imported = began.elapsed();
+    let mut servers: Vec<Server> = plan.names().iter().filter_map(|name| stage.take(name)).collect();
+    if plan.origin == Origin::Controller {
+        servers.push(stage.broker(
+            "n2",
+            Flavour::Ours,
+            plan.ports[2],
+            &stage.path().join("store-n2"),
+            &common_keys(),
+        ));
+    }
+    for server in &mut servers {
+        server.flavour = Flavour::Ours;
+        if plan.origin == Origin::Controller {
+            server.settings.retain(|(key, _)| !CONTROLLER_KEYS.contains(&key.as_str()));
+            server.settings = overlaid(std::mem::take(&mut server.settings), &plan.raft_keys(&server.name));
+        }
+    }
+    stage.add_all(servers)?;
+    Ok(format!(
+        "RocketMQ stopped in {stopped:.1?}, imported up to {position} with {kills} kills in {:.1?}, started in {:.1?}",
+        imported - stopped,
+        began.elapsed() - imported
+    ))
+}
+
+/// From DLedger's checkpoint.
+fn committed_index(server: &Server) -> anyhow::Result<u64> {
+    let text = std::fs::read_to_string(server.store.join(format!("dledger-{}/checkpoint", server.name)))?;
+    Ok(text.lines().find_map(|line| line.strip_prefix("committedIndex=")).context("no index")?.parse()?)
+}
+
+fn import(server: &Server) -> Command {
+    let mut command = Command::new(server.binaries().join("mqbroker"));
+    command.arg("import").arg("-c").arg(server.config_file());
+    command
+}
+
+/// Whether the command succeeded, and what it printed.
+fn outcome(command: &mut Command) -> anyhow::Result<(bool, String)> {
+    let output = command.output()?;
+    Ok((
+        output.status.success(),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    ))
+}
+
+/// Runs the import again and again, and kills each run a little later than the one before, until one ends by itself and has
+/// printed `wanted`. Returns its output, and the number of kills.
+fn killed_until_done(server: &Server, wanted: &str) -> anyhow::Result<(String, u32)> {
+    let (mut after, mut kills) = (Duration::from_millis(5), 0);
+    loop {
+        let mut child = import(server).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        std::thread::sleep(after);
+        child.kill()?;
+        let output = child.wait_with_output()?;
+        if output.status.code().is_some() {
+            let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            ensure!(output.status.success() && said.contains(wanted), "after {kills} kills: {said}");
+            return Ok((said, kills));
+        }
+        (after, kills) = (after.mul_f64(1.2), kills + 1);
+    }
+}
