@@ -78,6 +78,7 @@ impl Cursor {
 }
 
 /// What lies at a position.
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each message")]
 enum Step<'a> {
     /// An entry; one of DLedger may be without a message.
     Entry(Entry, Option<MessageView<'a>>),

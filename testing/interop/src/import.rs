@@ -128,8 +128,11 @@ pub(crate) fn play(
     ];
     options.extend((origin == Origin::RocksDb).then(|| ("user", acl::ADMINISTRATOR.to_owned())));
     play_scenarios(run, row, stage, checks, "v", &["move-in"], &options)?;
-    if checks.iter().all(|check| check.broken.is_empty()) && origin != Origin::Controller {
-        // The scenario has gone back to RocketMQ, and sent a message there.
+    ensure!(checks.iter().all(|check| check.broken.is_empty()), "the way back stands on what just broke");
+    go_back(stage, &plan)?;
+    play_scenarios(run, row, stage, checks, "v", &["move-back"], &options)?;
+    // The controller's keys end a start in any case.
+    if origin != Origin::Controller {
         let leader = stage.obey("leader")?;
         let server = stage.server(&leader)?;
         let output = Command::new(run.binaries.join("mqbroker"))
@@ -170,20 +173,6 @@ pub(crate) fn obey(stage: &mut Stage<'_>, step: &str) -> anyhow::Result<String> 
             // Only a voter takes the lead, and both replicas become voters together.
             retrying("a replica that has copied the log", || stage.obey(&format!("hand-over {leader}")))?;
             stage.server(&leader)?.kill()?;
-        }
-        "go-back" => {
-            let ours: Vec<String> = stage
-                .servers()
-                .filter(|server| server.role == Role::Broker)
-                .map(|server| server.name.clone())
-                .collect();
-            let mut servers: Vec<Server> = ours.iter().filter_map(|name| stage.take(name)).collect();
-            servers.iter_mut().try_for_each(Server::kill)?;
-            servers.truncate(plan.brokers.len());
-            for (server, (_, settings)) in servers.iter_mut().zip(&plan.brokers) {
-                (server.flavour, server.settings) = (plan.java.clone(), settings.clone());
-            }
-            stage.add_all(servers)?;
         }
         _ => bail!("an import has no step {step}"),
     }
@@ -243,6 +232,22 @@ fn switch(stage: &mut Stage<'_>, plan: &Move, leader: &str) -> anyhow::Result<St
         imported - stopped,
         began.elapsed() - imported
     ))
+}
+
+/// Kills our brokers, and starts RocketMQ with its old files.
+fn go_back(stage: &mut Stage<'_>, plan: &Move) -> anyhow::Result<()> {
+    let ours: Vec<String> = stage
+        .servers()
+        .filter(|server| server.role == Role::Broker)
+        .map(|server| server.name.clone())
+        .collect();
+    let mut servers: Vec<Server> = ours.iter().filter_map(|name| stage.take(name)).collect();
+    servers.iter_mut().try_for_each(Server::kill)?;
+    servers.truncate(plan.brokers.len());
+    for (server, (_, settings)) in servers.iter_mut().zip(&plan.brokers) {
+        (server.flavour, server.settings) = (plan.java.clone(), settings.clone());
+    }
+    stage.add_all(servers)
 }
 
 /// From DLedger's checkpoint.

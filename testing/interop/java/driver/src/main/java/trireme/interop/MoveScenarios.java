@@ -47,6 +47,7 @@ final class MoveScenarios {
 
     static void into(Map<String, Scenario> all) {
         all.put("move-in", (world, report) -> new MoveScenarios(world, report).run());
+        all.put("move-back", MoveScenarios::back);
     }
 
     private void run() throws Exception {
@@ -90,12 +91,16 @@ final class MoveScenarios {
             traffic.untilFlowing(WITHIN_MS);
         }
         traffic.settle(report, WITHIN_MS);
+    }
 
-        world.ask("import go-back");
-        Ledger old = world.ledger();
+    /** RocketMQ runs on its old stores again: it has what it had, and accepts messages. */
+    private static void back(World world, Report report) throws Exception {
+        String parked = world.prefix + "-move-in-parked";
+        DefaultMQProducer producer = world.producer();
         World.retrying(() -> producer.send(World.message(parked, "*", "back", 100)));
-        world.drain(world.puller("g-back"), parked, 2 * PARKED + 2, old);
-        report.expect(old.holdsAll(unread) && old.holds("oldest") && old.holds("back"), "RocketMQ serves its old store again");
+        Ledger old = world.ledger();
+        world.drain(world.puller("g"), parked, 2 * PARKED + 2, old);
+        report.equal(2 * PARKED + 2, old.distinct(), "messages in RocketMQ's store");
     }
 
     /** Messages named "late-retry" fail until the move is over. */
