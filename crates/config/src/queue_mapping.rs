@@ -1,4 +1,4 @@
-//! Static topics: which logical queues of a topic are which queues of this broker (docs/adr/0049-static-topics.md). Pure.
+//! Static topics: which logical queues of a topic are which queues of this broker (docs/adr/0047-static-topics.md). Pure.
 //!
 //! Always true: a logical queue is one physical queue from offset 0 on, so only queue ids are translated, never offsets. Source of
 //! the JSON forms: RocketMQ `TopicQueueMappingDetail`, `TopicQueueMappingInfo`, `LogicQueueMappingItem`.

@@ -8,8 +8,9 @@ use crate::rows::{BYSTANDER, End, FIELDS_REFERENCE, Plan, Row, Samples};
 use crate::server::{Flavour, Server};
 use crate::stage::{BROKER_NAME, Stage, metrics_port};
 use crate::table::{self, Check, Outcome};
-use crate::{Run, acl, check_migration, cluster, grpc, ports, proxy, signed, sql92, streams, suite, tools};
-use crate::{Run, acl, cluster, grpc, import, ports, proxy, signed, sql92, suite, tools};
+use crate::{
+    Run, acl, check_migration, cluster, grpc, import, ports, proxy, signed, sql92, streams, suite, tools,
+};
 
 /// Messages and bytes of the load that a slave follows: more than two commit-log segments in all.
 const REPLICA_LOAD: (u32, u32) = (900, 24_000);

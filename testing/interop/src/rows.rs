@@ -7,8 +7,7 @@ use crate::scenarios::{
     SIDE_BY_SIDE, TOGETHER, TOGETHER_ALONE,
 };
 use crate::server::Flavour;
-use crate::{check_migration, cluster, grpc, proxy, streams, suite};
-use crate::{cluster, grpc, import, proxy, suite};
+use crate::{check_migration, cluster, grpc, import, proxy, streams, suite};
 
 /// How a broker is ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -210,7 +209,6 @@ type Rows = fn() -> Vec<Row>;
 pub(crate) fn matrix(quick: bool, with: &[String]) -> Vec<Row> {
     let mut rows = if quick { quick_rows() } else { classic_rows() };
     let more: [(&str, Rows); _] = [
-    let more: [(&str, Rows); 11] = [
         ("replica", replica_rows),
         ("migrate", migrate_rows),
         ("import", import::rows),
