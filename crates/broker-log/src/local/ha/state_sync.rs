@@ -124,7 +124,7 @@ impl StateSync {
             }
             return false;
         };
-        if self.was_lost.swap(has_lost_messages, Relaxed) < has_lost_messages {
+        if !self.was_lost.swap(has_lost_messages, Relaxed) && has_lost_messages {
             tracing::warn!(
                 master,
                 "the master lacks this slave's last message; keeping this slave's topics, groups and offsets"
