@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use super::cluster::{Cluster, free_port};
+use super::cluster::Cluster;
+use crate::ports::free_port;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_has_moved_is_ready() {
