@@ -181,6 +181,28 @@ async fn a_store_of_group_version_2_opens_whole_with_the_settings_of_its_group()
     served.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_was_imported_from_dledger_opens_whole_also_without_its_queues() {
+    let keys = [
+        ("mappedFileSizeCommitLog", "4096"),
+        ("mappedFileSizeConsumeQueue", "200"),
+        ("maxMessageSize", "1024"),
+        ("fileReservedTime", "800000"),
+    ];
+    let directory = directory_with(include_bytes!("../stores/classic-format3"));
+    for _ in 0..2 {
+        let served = start_in(&directory, &keys).await;
+        let client = served.client();
+        for queue in 0..2 {
+            let all = [bodies(&client, "Old", queue).await, bodies(&client, "Orders", queue).await].concat();
+            assert_eq!(all, (queue..60).step_by(2).map(|number| format!("m{number}")).collect::<Vec<_>>());
+        }
+        assert_eq!(client.offset("Billing", "Orders", Some(false)).await.1, Some(7));
+        served.stop().await;
+        std::fs::remove_dir_all(directory.path().join("store/consumequeue")).expect("removed");
+    }
+}
+
 /// Runs the command as an operator does.
 pub async fn begin_new_group(directory: &TempDir, file: &Properties) {
     let path = directory.path().join("broker.conf");
