@@ -22,6 +22,8 @@ use crate::state::Change;
 
 /// How long a replica waits for a leader, and then for another replica's response. Tools give up after 5 s.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The pause before a change that no leader took is proposed again.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Puts the values into force that have changed since `taken`, and returns all. This writes the configuration file.
 fn take_over(parts: &BrokerParts, taken: &Values) -> Values {
@@ -96,7 +98,23 @@ pub(super) async fn share(
     Ok(scope)
 }
 
+/// The leader may change meanwhile, and the change can be repeated. The replica that got the request does that.
 async fn through_log(
+    parts: &BrokerParts,
+    shared: &BTreeMap<&str, &str>,
+    is_passed_on: bool,
+) -> Result<(), String> {
+    let give_up = parts.runtime.now() + WAIT_MAX;
+    loop {
+        let outcome = through_leader(parts, shared, is_passed_on).await;
+        if outcome.is_ok() || is_passed_on || parts.runtime.now() >= give_up {
+            return outcome;
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+async fn through_leader(
     parts: &BrokerParts,
     shared: &BTreeMap<&str, &str>,
     is_passed_on: bool,

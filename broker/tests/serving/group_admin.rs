@@ -8,7 +8,7 @@ use protocol::{RemotingCommand, RequestCode, Secret};
 
 use crate::auth::{KEYS, allow, create_user};
 use crate::good_requests::{good, served};
-use crate::group_version::HOLD;
+use crate::group_version::{HOLD, version};
 use crate::support::{until, until_asked};
 use crate::trio::Trio;
 
@@ -44,6 +44,22 @@ async fn a_changed_setting_reaches_a_replica_that_was_down_and_outlasts_restarts
     trio.leader().await;
     assert_eq!(update(&trio, 0, "fileReservedTime=720").await.0, 0);
     until("it has the group's value again", || reserved_hours(&trio, 2) == 720).await;
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_setting_is_changed_at_any_replica_while_the_leadership_is_transferred() {
+    let trio = Trio::start(&[]).await;
+    until_asked("it has version 2", async || version(&trio, 0).await == 2).await;
+    let updates = async |number| {
+        for _ in 0..10 {
+            let (code, said) = update(&trio, number, "fileReservedTime=720").await;
+            assert_eq!(code, 0, "{said}");
+        }
+    };
+    for next in [1, 2, 0] {
+        tokio::join!(trio.hand_over_to(next), updates(0), updates(1), updates(2));
+    }
     trio.stop().await;
 }
 
