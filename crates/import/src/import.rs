@@ -180,7 +180,7 @@ impl Import<'_> {
             .filter(|_| in_files.ends.is_empty() || self.settings.has_queues_in_rocksdb)
             .unwrap_or(&in_files);
         fill_empty_log(&store)?;
-        let deleted = queues.apply(&store, &topics, &mut target.state.queues)?;
+        let deleted = queues.apply(&store, &topics, &mut target.state.queues, |text| self.warn(text))?;
         self.compare(&target, &store, queues, &topics)?;
         store.close()?;
         target.enter(Stage::Finished(SourceEnd::of(disk, source, cursor.position)?))?;

@@ -55,13 +55,22 @@ impl SourceQueues {
         store: &MessageStore,
         topics: &BTreeSet<String>,
         totals: &mut ByQueue<Tally>,
+        warn: impl Fn(&str),
     ) -> Result<Vec<String>, ImportError> {
         for (topic, queues) in totals.iter_mut().filter(|(topic, _)| !topic::is_system(topic)) {
             queues.retain(|queue_id, tally| {
                 let is_gone = self
                     .end(topic, *queue_id)
                     .map_or_else(|| self.is_complete || !topics.contains(topic), |end| end == 0);
-                !(is_gone && tally.log_end <= self.dispatched)
+                let is_left_out = is_gone && tally.log_end <= self.dispatched;
+                if is_left_out && topics.contains(topic) {
+                    warn(&format!(
+                        "{} messages of queue {queue_id} of topic {topic} are left out, because RocketMQ no longer has that queue. If \
+                         the topic was not deleted and recreated, let RocketMQ rebuild its queues, and import into an empty directory",
+                        tally.count
+                    ));
+                }
+                !is_left_out
             });
         }
         let deleted: Vec<String> =
@@ -88,7 +97,9 @@ impl SourceQueues {
 
 fn directories(disk: &dyn Disk, path: &Path) -> Result<Vec<String>, ImportError> {
     let entries = if disk.exists(path) { disk.list(path).map_err(failed("list", path))? } else { Vec::new() };
-    Ok(entries.into_iter().filter(|entry| entry.is_directory).map(|entry| entry.name).collect())
+    // A listing does not follow symbolic links.
+    let is_directory = |name: &String| disk.metadata(&path.join(name)).is_ok_and(|entry| entry.is_directory);
+    Ok(entries.into_iter().map(|entry| entry.name).filter(is_directory).collect())
 }
 
 /// The max offset of the queue in a directory, and its last unit. A truncation leaves units after the end of the log.

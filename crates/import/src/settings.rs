@@ -1,6 +1,7 @@
 //! The configuration file of the RocketMQ broker, with the keys that a Trireme broker refuses or ignores.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use config::Config;
 use daemon::Properties;
@@ -31,7 +32,11 @@ impl Settings {
         let dledger_data = take("storePathDLedgerCommitLog").map(PathBuf::from);
         let (epoch_file, identity_file) = (take("storePathEpochFile"), take("storePathBrokerIdentity"));
         let controllers = take("controllerAddr").unwrap_or_default();
-        take("enableControllerMode");
+        if take("enableControllerMode").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+            // The controller assigns both. RocketMQ's samples say -1 and SLAVE.
+            take("brokerId");
+            take("brokerRole");
+        }
         take("allAckInSyncStateSet");
         let (config, _) = Config::parse(&properties)?;
         let path =
@@ -48,8 +53,13 @@ impl Settings {
         })
     }
 
-    /// The new store, unless the operator names another directory: beside the old one, where a start finds it.
+    /// The new store, unless the operator names another directory: where a start finds it. That is beside the old one, or inside it if
+    /// it is a volume of its own: beside that, a container has no durable disk.
     pub fn default_target(&self) -> PathBuf {
-        crate::startup::beside(&self.config.root_dir())
+        let root = self.config.root_dir();
+        let [beside, inside] = crate::startup::places(&root);
+        let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
+        let is_volume = device(&root).is_some_and(|own| beside.parent().and_then(device) != Some(own));
+        if is_volume { inside } else { beside }
     }
 }

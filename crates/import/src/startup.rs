@@ -15,7 +15,7 @@ use crate::state::{Stage, State, absolute};
 const NAME: &str = "trireme";
 
 /// The directory beside a store.
-pub(crate) fn beside(root: &Path) -> PathBuf {
+fn beside(root: &Path) -> PathBuf {
     let mut path = absolute(root).into_os_string();
     path.push(format!(".{NAME}"));
     path.into()

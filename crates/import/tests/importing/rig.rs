@@ -84,7 +84,7 @@ impl Rig {
     }
 
     pub fn controller(store: &str) -> Self {
-        let keys = "enableControllerMode=true\ncontrollerAddr=c0:9878;c1:9878\nallAckInSyncStateSet=true";
+        let keys = "brokerId=-1\nbrokerRole=SLAVE\nenableControllerMode=true\ncontrollerAddr=c0:9878;c1:9878\nallAckInSyncStateSet=true";
         Self::new(include_bytes!("../stores/controller-5.3.3"), store, keys)
     }
 
