@@ -192,6 +192,24 @@ async fn a_group_that_is_founded_on_a_slaves_store_continues_its_idle_queues_and
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_is_founded_on_an_import_with_offsets_beyond_its_log_skips_no_new_message() {
+    let peers = format!("n0-127.0.0.1:{}", free_port());
+    let keys = alone(&peers);
+    let served = start(&keys[..3]).await;
+    send(&served.client(), 3, "old").await;
+    served.client().consume("c1", "G", "TopicA", "*").await;
+    assert_eq!(served.client().commit("G", "TopicA", 0, 8).await, 0);
+    let directory = served.stop().await;
+    std::fs::write(directory.path().join("store/import.json"), "{}").expect("written");
+    let served = start_in(&directory, &keys).await;
+    let client = served.client();
+    until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
+    send(&client, 10, "new").await;
+    assert_eq!(new_from(&client, "G", 8).await, 10);
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_master_notices_a_snapshot_of_its_last_run_that_was_copied_over_its_files() {
     let directory = Arc::new(TempDir::new().expect("a directory"));
     let served = start_in(&directory, &[]).await;

@@ -304,7 +304,14 @@ fn inherit(
     if end > 0 {
         StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
         owner.store_opened(&classic, StoreOrigin::Classic)?;
-        if classic.settle_gaps()? || is_copy(&**disk, &config.root_dir()) || owner.has_lagged(&classic) {
+        let root = config.root_dir();
+        let is_short_import =
+            || disk.exists(&root.join(IMPORT_MARK)) && !owner.corrections(&classic).is_empty();
+        if classic.settle_gaps()?
+            || is_copy(&**disk, &root)
+            || owner.has_lagged(&classic)
+            || is_short_import()
+        {
             tracing::warn!(
                 "consumers may have read past the end of this store; those that have will be moved back"
             );
