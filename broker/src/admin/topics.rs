@@ -40,6 +40,14 @@ async fn update(parts: Arc<BrokerParts>, request: Request) -> Answer {
     let header: CreateTopicRequestHeader = request.header()?;
     let changes = attributes::parse(header.attributes.as_deref().unwrap_or_default())?;
     let known = parts.topics.get(&header.topic);
+    // Consumers of logical queues would not see the messages of another physical one.
+    let queues = (header.read_queue_nums, header.write_queue_nums);
+    let is_resized = |config: &TopicConfig| (config.read_queue_nums, config.write_queue_nums) != queues;
+    if known.as_ref().is_some_and(|topic| topic.mapping().is_some() && is_resized(&topic.config)) {
+        let (value, allowed) =
+            (format!("{queues:?}"), "those that the static topic has: updateStaticTopic adds queues");
+        return Err(BrokerError::Parameter { name: "readQueueNums and writeQueueNums", value, allowed });
+    }
     let attributes = attributes::alter(known.as_ref().map(|topic| &topic.config.attributes), &changes)?;
     parts.topic_writer.put(vec![TopicConfig { attributes, ..config_of(&header)? }]).await?;
     Ok(success())

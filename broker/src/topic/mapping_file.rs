@@ -49,7 +49,17 @@ impl MappingFile {
                 Err(source) => Err(BrokerError::MappingFile { path: self.path.clone(), topic, source }),
             }
         };
-        members(file.as_ref().and_then(|file| file.get(MAPPINGS))).iter().map(read).collect()
+        let mappings = members(file.as_ref().and_then(|file| file.get(MAPPINGS)));
+        if mappings.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        // Earlier releases deleted topics without their mappings.
+        let topics = read_or_bak(&*self.disk, &self.path.with_file_name("topics.json"), parse).ok().flatten();
+        let topics = topics.as_ref().and_then(|file| file.get("topicConfigTable"));
+        let exists = |topic: &Value| {
+            topics.is_none_or(|topics| topic.as_str().is_some_and(|name| topics.get(name).is_some()))
+        };
+        mappings.iter().filter(|(topic, _)| exists(topic)).map(read).collect()
     }
 
     /// Writes the mappings of these topics, if there are or were any. This broker does not depend on the file, so a failure is

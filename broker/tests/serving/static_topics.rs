@@ -127,6 +127,18 @@ async fn logical_queues_are_registered_and_served_and_older_clients_see_the_phys
     served.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_static_topic_gets_no_queues_that_are_not_logical_ones() {
+    let served = start(&[]).await;
+    let client = served.client();
+    put(&client, "S", detail(1, &QUEUES)).await.expect("created");
+    let update = || topic_request(RequestCode::UpdateAndCreateTopic, "S");
+    let refusal = client.call(update().with_ext("writeQueueNums", "8")).await.remark.unwrap_or_default();
+    assert!(refusal.contains("updateStaticTopic"), "{refusal}");
+    assert_eq!(client.call(update().with_ext("perm", "4")).await.code, 0);
+    served.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_static_topic_grows_and_a_remapping_is_refused_in_words() {
     let trio = Trio::unstarted(&[]);
