@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::group_version::{HOLD, version};
 use crate::stores::{alone, begin_new_group};
-use crate::support::{Client, consumer, properties, start, start_in, until_asked};
+use crate::support::{Client, Served, consumer, properties, start, start_in, until_asked};
 use crate::trio::{Trio, free_port};
 
 async fn send(client: &Client, count: usize, body: &str) {
@@ -35,6 +35,14 @@ async fn new_from(client: &Client, group: &str, mut offset: i64) -> usize {
 fn copy(from: &Path, to: &Path) {
     let status = std::process::Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status();
     assert!(status.expect("cp runs").success());
+}
+
+/// Starts a master or a group of one, and waits until it serves.
+async fn leading(directory: &Arc<TempDir>, keys: &[(&str, &str)]) -> Served {
+    let served = start_in(directory, keys).await;
+    let client = served.client();
+    until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
+    served
 }
 
 /// A group that has lost power after three messages. Its consumers are assumed to have read five more.
@@ -139,9 +147,8 @@ async fn a_group_that_is_founded_on_a_restored_classic_store_skips_no_new_messag
     send(&served.client(), 3, "old").await;
     let (directory, backup) = (served.stop().await, Arc::new(TempDir::new().expect("a directory")));
     copy(directory.path(), backup.path());
-    let served = start_in(&backup, &keys).await;
+    let served = leading(&backup, &keys).await;
     let client = served.client();
-    until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
     send(&client, 10, "new").await;
     assert_eq!(new_from(&client, "G", 8).await, 10);
     served.stop().await;
@@ -163,9 +170,8 @@ async fn a_lagging_slave_that_takes_over_skips_no_new_message() {
             slave.broker.parts().store.note_given_out(vec![("TopicA".into(), 0, 8)]).expect("noted");
         }
         assert_eq!(slave.client().commit("G", "TopicA", 0, 8).await, 0);
-        let served = start_in(&slave.stop().await, keys).await;
+        let served = leading(&slave.stop().await, keys).await;
         let client = served.client();
-        until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
         send(&client, 10, "new").await;
         assert_eq!(client.offset("G", "TopicA", Some(false)).await.1, Some(3));
         assert_eq!(new_from(&client, "G", 8).await, 10);
@@ -182,9 +188,8 @@ async fn a_group_that_is_founded_on_a_slaves_store_continues_its_idle_queues_and
     let as_slave = [&keys[..3], &[("brokerRole", "SLAVE"), ("brokerId", "1")]].concat();
     let slave = start_in(&served.stop().await, &as_slave).await;
     slave.broker.parts().store.note_given_out(vec![("TopicA".into(), 1, 100)]).expect("noted");
-    let served = start_in(&slave.stop().await, &keys).await;
+    let served = leading(&slave.stop().await, &keys).await;
     let client = served.client();
-    until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
     assert_eq!(client.send("TopicA", 1, "new", "").await.offset, 100);
     send(&client, 10, "new").await;
     assert_eq!(new_from(&client, "G", 8).await, 5);
@@ -201,9 +206,8 @@ async fn a_group_that_is_founded_on_an_import_with_offsets_beyond_its_log_skips_
     assert_eq!(served.client().commit("G", "TopicA", 0, 8).await, 0);
     let directory = served.stop().await;
     std::fs::write(directory.path().join("store/import.json"), "{}").expect("written");
-    let served = start_in(&directory, &keys).await;
+    let served = leading(&directory, &keys).await;
     let client = served.client();
-    until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
     send(&client, 10, "new").await;
     assert_eq!(new_from(&client, "G", 8).await, 10);
     served.stop().await;
@@ -243,13 +247,7 @@ async fn a_consumer_that_has_read_past_a_restored_log_gets_every_new_message() {
     let directory = Arc::new(TempDir::new().expect("a directory"));
     let peers = format!("n0-127.0.0.1:{}", free_port());
     let keys = alone(&peers);
-    let serving = async || {
-        let served = start_in(&directory, &keys).await;
-        let client = served.client();
-        until_asked("it leads", async || client.offset("G", "TopicA", Some(false)).await.0 != 14).await;
-        served
-    };
-    let served = serving().await;
+    let served = leading(&directory, &keys).await;
     let client = served.client();
     for _ in 0..3 {
         client.send("TopicA", 0, "old", "").await;
@@ -259,13 +257,13 @@ async fn a_consumer_that_has_read_past_a_restored_log_gets_every_new_message() {
     served.stop().await;
     // This store is the backup. The old group went on, and its consumers came to offset 8.
     begin_new_group(&directory, &properties(&directory, &keys)).await;
-    let served = serving().await;
+    let served = leading(&directory, &keys).await;
     let client = served.client();
     for _ in 0..10 {
         client.send("TopicA", 0, "new", "").await;
     }
     served.stop().await;
-    let served = serving().await;
+    let served = leading(&directory, &keys).await;
     let client = served.client();
     assert_eq!(client.commit("G", "TopicA", 0, 8).await, 0);
     for (group, stored) in [("G", 2), ("WithoutOffset", 3)] {
