@@ -1,6 +1,6 @@
 //! Reads the source's log entry by entry, checks each, and returns it as the bytes of a classic log with the same offsets.
 //!
-//! Always true: the log ends only where nothing says that it goes on. Neither RocketMQ nor DLedger erases what it truncates, so
+//! Always true: the log ends only where nothing says that it continues. Neither RocketMQ nor DLedger erases what it truncates, so
 //! bytes after the end are no damage by themselves. Of a running broker only what is committed or flushed is read.
 
 use disk::Disk;
@@ -259,11 +259,11 @@ impl<'a> SourceReader<'a> {
         }
     }
 
-    /// What shows that the log goes on after the cursor.
+    /// What shows that the log continues after the cursor.
     fn proof_of_more(&self, has_bytes: bool) -> Result<Option<String>, ImportError> {
         let (source, Cursor { position, last }) = (self.source, self.cursor);
         if position + source.segment_bytes < source.files_end() {
-            return Ok(Some("the log goes on in the next file".to_owned()));
+            return Ok(Some("the log continues in the next file".to_owned()));
         }
         if source.is_running {
             return Ok(None);

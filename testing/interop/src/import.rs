@@ -170,7 +170,7 @@ pub(crate) fn obey(stage: &mut Stage<'_>, step: &str) -> anyhow::Result<String> 
         "pre-copy" => drop(killed_until_done(stage.server(&leader)?, "Caught up")?),
         "move" => return switch(stage, &plan, &leader),
         "lose-founder" => {
-            // Only a voter takes the lead, and both replicas become voters together.
+            // Only a voter becomes the leader, and both replicas become voters together.
             retrying("a replica that has copied the log", || stage.obey(&format!("hand-over {leader}")))?;
             stage.server(&leader)?.kill()?;
         }

@@ -170,8 +170,8 @@ pub(crate) fn watched<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T 
 
 /// How long a thread was ready to run while other programs had the processors. `thread` is its directory in `/proc`.
 fn time_waited_for_processor(thread: &Path) -> Option<Duration> {
-    let figures = std::fs::read_to_string(thread.join("schedstat")).ok()?;
-    figures.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+    let fields = std::fs::read_to_string(thread.join("schedstat")).ok()?;
+    fields.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
 #[cfg(test)]

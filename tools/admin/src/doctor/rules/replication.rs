@@ -169,7 +169,7 @@ fn follower(
     }
 }
 
-/// Whether a replica has unregistered so recently that its restart may still be under way. It stops at once as a follower, but its
+/// Whether a replica has unregistered so recently that its restart may still be in progress. It stops at once as a follower, but its
 /// process ends only when its replicas of other groups have waited for their clients, for up to `handOverWaitTimeSeconds`.
 fn is_in_planned_stop(exam: &Exam<'_>, broker: &Broker, address: &str) -> bool {
     let wait_ms = broker.setting::<u32>("handOverWaitTimeSeconds").map_or(0, |wait| i64::from(wait) * 1_000);
