@@ -73,6 +73,9 @@ impl Sender {
             let is_off = matches!(error, BrokerError::LightQueuesDisabled);
             return if is_off && !(lite_topic.is_some() && topic.is_lite()) { Ok(None) } else { Err(error) };
         }
+        if !self.writer.store.light().is_searched() {
+            return Err(BrokerError::LightQueuesUnsearched);
+        }
         sent.leave_out_light_queues();
         let listed = listed.unwrap_or_default().split(',').filter(|name| !name.is_empty());
         let joined = match lite_topic {

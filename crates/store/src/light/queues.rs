@@ -37,6 +37,7 @@ pub struct LightQueues {
     pub(super) index: RwLock<Index>,
     pub(super) chains: Mutex<Chains>,
     assigned: Mutex<Assigned>,
+    pub(crate) is_searched: bool,
 }
 
 #[derive(Debug)]
@@ -130,7 +131,8 @@ impl LightQueues {
             may_lack_ends: false,
         };
         let (stored, index) = (Mutex::new(stored), RwLock::new(index));
-        (Self { files, stored, index, chains: Mutex::default(), assigned: Mutex::default() }, loaded)
+        let (chains, assigned) = Default::default();
+        (Self { files, stored, index, chains, assigned, is_searched: false }, loaded)
     }
 
     /// The queue with this name.
@@ -171,6 +173,11 @@ impl LightQueues {
     /// Whether this start may have lost the end of a queue, so that it gives out offsets again that consumers have passed.
     pub fn may_lack_ends(&self) -> bool {
         self.index.read().may_lack_ends
+    }
+
+    /// Whether the log has no message that an earlier release left out of these queues. Otherwise its offset could be assigned again.
+    pub fn is_searched(&self) -> bool {
+        self.is_searched
     }
 
     pub(crate) fn note_lost_ends(&self) {

@@ -166,7 +166,7 @@ impl Maintenance {
                 .state
                 .light
                 .before_checkpoint(position, stored.position.unwrap_or(0).max(log_start))?,
-            knows_light: stored.knows_light || self.state.config.light_enabled,
+            knows_light: self.state.light.is_searched,
             set_backs: SetBacks::new(self.state.set_backs.read().before(position)),
         };
         holding.written.iter().try_for_each(|queue| queue.write_out())?;

@@ -82,13 +82,12 @@ impl MessageStore {
         let ends_position =
             checkpoint.position.map_or(newest.position, |position| position.min(newest.position));
         let checkpoint_ends = ends.as_ref().filter(|_| !is_writer && !checkpoint.is_damaged).cloned();
-        // A Raft group's version keeps earlier releases away from such messages.
-        let has_unindexed = is_writer
-            && config.light_enabled
-            && !checkpoint.knows_light
-            && light_recovery::has_messages(&segments);
-        let (light, loaded) =
+        // A Raft group's version keeps earlier releases away from messages of light queues.
+        let knows_light = !is_writer || checkpoint.knows_light || segments.start() == segments.end();
+        let has_unindexed = !knows_light && config.light_enabled && light_recovery::has_messages(&segments);
+        let (mut light, loaded) =
             LightQueues::open(disk.clone(), &config.root, checkpoint.has_light || has_unindexed);
+        light.is_searched = knows_light || config.light_enabled;
         let lacks_light =
             has_unindexed || !light_recovery::catch_up(&light, loaded, &segments, checkpoint.position);
         let known = Known {

@@ -161,15 +161,18 @@ fn the_first_start_with_light_queues_enabled_finds_what_an_earlier_release_passe
     rig.store().close().unwrap();
     // Such a release leaves no directory, and a checkpoint that says nothing of light queues.
     rig.disk.remove_dir_all(DIRECTORY.as_ref()).unwrap();
-    rig.disk.remove("/store/checkpoint".as_ref()).unwrap();
+    for file in ["/store/checkpoint", "/store/checkpoint.bak"] {
+        rig.disk.remove(file.as_ref()).unwrap();
+    }
     rig.open();
+    assert!(!rig.store().light().is_searched());
     rig.store().close().unwrap();
     rig.config.light_enabled = true;
     rig.open();
     assert_filled(&rig);
     rig.restart();
     assert_filled(&rig);
-    assert!(!rig.store().light().may_lack_ends());
+    assert!(rig.store().light().is_searched() && !rig.store().light().may_lack_ends());
 }
 
 #[test]
