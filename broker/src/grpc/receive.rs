@@ -145,11 +145,7 @@ async fn pop(shared: &Arc<Shared>, client: &Arc<GrpcClient>, mut asked: Box<Rece
         if !delivery.unwritten.is_empty() {
             return Ok(delivery);
         }
-        let stays_open = match asked.pop.is_lite {
-            true => answer.ext_fields.contains(own_fields::REDELIVERED),
-            false => is_ordered(&answer),
-        };
-        if stays_open && asked.pop.header.attempt_id.is_some() {
+        if (asked.pop.is_lite || is_ordered(&answer)) && asked.pop.header.attempt_id.is_some() {
             // The same attempt id would get the same messages again.
             return refused(Code::MessageNotFound, "no new message");
         }

@@ -11,6 +11,7 @@ use super::change::{Bound, Operation};
 use super::receive;
 use super::service::LiteService;
 use super::session::{Delivered, Verdict};
+use super::table::Entry;
 use crate::client::check_name;
 use crate::consumer_group::Group;
 use crate::error::BrokerError;
@@ -140,17 +141,28 @@ fn answer(service: &LiteService, request: &Request, reply: Reply) {
     if named.message.is_none() {
         return reply.answer(Ok(response.with_ext(own_fields::WITHOUT_EFFECT, "true")));
     }
-    // A receive that has claimed the session may get into the log first. Only then can the verdict come too late.
-    let is_contested = service
-        .table()
-        .lock()
-        .get(named.bound())
-        .is_some_and(|entry| entry.dispatch.claimed.contains(named.name));
-    let response =
-        if is_contested { response.with_ext(own_fields::WITHOUT_EFFECT, "true") } else { response };
-    let done =
-        move |outcome: Result<(), LogError>| reply.answer(outcome.map(|()| response).map_err(Into::into));
-    service.propose(named.change(verdict), Box::new(done));
+    let hidden: Option<Arc<str>> =
+        matches!(verdict, Verdict::Hide(..) | Verdict::Suspend(_)).then(|| named.name.into());
+    // A receive that has claimed the session may get into the log first. No later one claims it while it is being hidden.
+    let is_too_late =
+        service.table().lock().get_mut(named.bound()).is_none_or(|Entry { state, dispatch }| {
+            hidden.iter().for_each(|name| *dispatch.hiding.entry(Arc::clone(name)).or_default() += 1);
+            dispatch.claimed.contains(named.name)
+                || state.session(named.name).delivery_at(named.at_ms).is_none()
+        });
+    let response = if is_too_late { response.with_ext(own_fields::WITHOUT_EFFECT, "true") } else { response };
+    let change = named.change(verdict);
+    let hiding = hidden.map(|name| (Arc::clone(&service.parts.feature.table), named.header, name));
+    let done = move |outcome: Result<(), LogError>| {
+        if let Some((table, header, name)) = hiding {
+            let (mut groups, bound) =
+                (table.lock(), Bound { parent: &header.topic, group: &header.consumer_group });
+            groups.get_mut(bound).into_iter().for_each(|entry| entry.end_hiding(&name));
+            table.watch_timers(&mut groups, bound);
+        }
+        reply.answer(outcome.map(|()| response).map_err(Into::into));
+    };
+    service.propose(change, Box::new(done));
 }
 
 /// FORWARD_TO_DEAD_LETTERS: a consumer gives a message up.

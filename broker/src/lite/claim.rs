@@ -64,12 +64,16 @@ impl Look<'_> {
         })
     }
 
-    /// Claims what the client got from its receive with this id.
-    pub(super) fn repeat(&self, dispatch: &mut Dispatch, id: &str) -> Option<Looked> {
+    /// Claims what the client got from its receive with this id, to hide it until `until_ms`. It leaves out what the client has hidden
+    /// for longer: then the client has its answer, and this request was delayed.
+    pub(super) fn repeat(&self, dispatch: &mut Dispatch, id: &str, until_ms: i64) -> Option<Looked> {
         let again = |name: &Arc<str>| {
             let session = self.state.sessions.get(name).filter(|session| self.may_get(session))?;
-            let (from, count_max) =
-                (self.unread(name, session)?.start, session.delivery.as_ref()?.messages.len());
+            let delivery = session.delivery.as_ref()?;
+            if delivery.visible_ms() > until_ms || dispatch.hiding.contains_key(name) {
+                return None;
+            }
+            let (from, count_max) = (self.unread(name, session)?.start, delivery.messages.len());
             let claimed = Claimed {
                 name: Arc::clone(name),
                 session: session.clone(),
@@ -125,7 +129,7 @@ impl Look<'_> {
 
     /// Whether the client may get the session's messages now. One that a consumer holds gets a timer.
     fn is_free(&self, dispatch: &mut Dispatch, name: &Arc<str>, session: &Session) -> bool {
-        if !self.may_get(session) || dispatch.claimed.contains(name) {
+        if !self.may_get(session) || dispatch.claimed.contains(name) || dispatch.hiding.contains_key(name) {
             return false;
         }
         let until_ms = session

@@ -1,9 +1,10 @@
 //! What only the leader knows of a lite group: which sessions may have messages for which client, and the leases.
 //!
 //! All of it is derived, so a new leader begins with nothing. Always true: a session with deliverable messages is in the line of each
-//! client that may get them, or waits to be scanned for it, or is claimed, or has a timer. A line may hold others too.
+//! client that may get them, or waits to be scanned for it, or is claimed, is being hidden, or has a timer. A line may
+//! hold others too.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -87,6 +88,8 @@ pub(super) struct Dispatch {
     pub(super) consumers: BTreeMap<Box<str>, Consumer>,
     /// Sessions whose messages a receive reads, or whose delivery is on its way to the log.
     pub(super) claimed: HashSet<Arc<str>>,
+    /// Sessions for which changes of an invisible time are on their way to the log, with the number of these.
+    pub(super) hiding: HashMap<Arc<str>, u32>,
     /// When sessions with a delivery are looked at again.
     timers: BTreeSet<(i64, Arc<str>)>,
     timer_of: BTreeMap<Arc<str>, i64>,

@@ -268,7 +268,7 @@ impl LiteService {
         let id = receive.header.attempt_id.as_deref().filter(|id| is_first && !id.is_empty());
         let wanted = unsigned(receive.header.max_msg_num.into());
         let looked = id
-            .and_then(|id| look.repeat(dispatch, id))
+            .and_then(|id| look.repeat(dispatch, id, now.ms.saturating_add(receive.header.invisible_time)))
             .unwrap_or_else(|| look.claim(dispatch, &mut line, wanted));
         let news = Arc::clone(&line.news);
         dispatch.lines.insert(name, line);

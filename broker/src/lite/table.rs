@@ -38,6 +38,15 @@ impl Entry {
         self.dispatch.claimed.remove(name);
         self.dispatch.offer(name, self.state.session(name));
     }
+
+    /// Notes that a change of an invisible time is in force, or has failed.
+    pub(super) fn end_hiding(&mut self, name: &Arc<str>) {
+        let others = self.dispatch.hiding.remove(name).map_or(0, |count| count - 1);
+        if others > 0 {
+            self.dispatch.hiding.insert(Arc::clone(name), others);
+        }
+        self.dispatch.offer(name, self.state.session(name));
+    }
 }
 
 /// Everything behind the table's lock. The light queues may be read while it is held.

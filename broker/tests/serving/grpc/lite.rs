@@ -324,6 +324,26 @@ async fn a_message_with_another_tag_counts_as_consumed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_attempt_id_does_not_repeat_the_delivery_of_another_tag() {
+    let (_world, _broker, client) = master(&[]).await;
+    subscribe(&client, "a").await;
+    let mut found = Vec::new();
+    for (tag, attempt) in [("no", "1"), ("yes", "2")] {
+        let mut tagged = to("a", tag);
+        tagged.system_properties.as_mut().unwrap().tag = Some(tag.to_owned());
+        client.send(tagged).await;
+        let filter = FilterExpression { r#type: FilterType::Tag as i32, expression: "yes".to_owned() };
+        let (code, received) = client
+            .receive_with(PARENT, Some(10_000), |asked| {
+                (asked.filter_expression, asked.attempt_id) = (Some(filter), Some(attempt.to_owned()));
+            })
+            .await;
+        found.push((code, received.len()));
+    }
+    assert_eq!(found, [(Code::MessageNotFound, 0), (Code::Ok, 1)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn heartbeats_renew_a_delivery_and_termination_releases_it_at_any_replica() {
     let world = World::new();
     let (leader, _replicas) = world.group(&KEYS).await;
@@ -397,6 +417,26 @@ async fn a_repeated_attempt_gets_the_same_messages() {
             client.receive_with(PARENT, None, |asked| asked.attempt_id = Some("1".to_owned())).await;
         assert_eq!(attempts(&received), [("a0", 1)]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delayed_copy_of_a_receive_does_not_shorten_a_suspension() {
+    let (_world, _broker, client) = master(&[]).await;
+    subscribe(&client, "a").await;
+    client.send(to("a", "a0")).await;
+    let receive =
+        || client.receive_with(PARENT, Some(10_000), |asked| asked.attempt_id = Some("1".to_owned()));
+    let suspend = ChangeInvisibleDurationRequest {
+        group: Some(Resource::named(GROUP)),
+        topic: Some(Resource::named(PARENT)),
+        receipt_handle: receive().await.1[0].handle.clone(),
+        invisible_duration: Some(Duration_::from_ms(600_000)),
+        suspend: Some(true),
+        ..ChangeInvisibleDurationRequest::default()
+    };
+    let suspended: ChangeInvisibleDurationResponse = client.call("ChangeInvisibleDuration", &suspend).await;
+    assert_eq!(code(&suspended.status), Code::Ok);
+    assert_eq!(attempts(&receive().await.1), []);
 }
 
 #[tokio::test(start_paused = true)]
