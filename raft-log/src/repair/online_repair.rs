@@ -61,7 +61,7 @@ impl OnlineRepair {
     /// Fetches the lost bytes from one of the other members and writes them in their place.
     async fn replace(&self, replica: &Replica, lost: &Lost) -> Result<(), GroupError> {
         let mut failures = Failures::default();
-        for (id, member) in replica.others() {
+        for (id, member) in self.sources(replica) {
             match self.fetch(replica, (id, &member), lost).await {
                 Ok(parts) => {
                     let (log, position) = (replica.log.clone(), parts.first().map(|(position, _)| *position));
@@ -84,6 +84,18 @@ impl OnlineRepair {
             replica.deleted_elsewhere.fetch_max(before, Ordering::Relaxed);
         }
         Err(error)
+    }
+
+    /// The other members. A start that replays the log may not have reached their entry yet; it asks the configured ones.
+    fn sources(&self, replica: &Replica) -> Vec<(u64, Member)> {
+        let mut sources = replica.others();
+        if sources.is_empty() {
+            let configured = self.caller.addresses.iter().filter(|(id, _)| **id != replica.node);
+            sources
+                .extend(configured.map(|(id, address)| (*id, Member { address: address.clone(), store: 0 })));
+            sources.sort_by_key(|(id, _)| *id);
+        }
+        sources
     }
 
     async fn fetch(

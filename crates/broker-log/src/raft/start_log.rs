@@ -56,7 +56,10 @@ impl LogParts<'_> {
         let others: Vec<(u64, String)> = others.filter_map(address).collect();
         let attempt = || repair(&config, Arc::clone(self.disk), Arc::clone(self.segments), &others);
         let repaired = until_repaired(self.runtime, |_| false, attempt).await.map_err(|error| {
-            OperationError::Raft(format!("the log is damaged and no peer can repair it: {error}"))
+            OperationError::Raft(format!(
+                "the log is damaged and no peer can repair it: {error}. If the others serve, replace this replica with an empty \
+                 disk: mqadmin removeReplica, then addReplica"
+            ))
         })?;
         disk::reached(disk::Rare::OfflineRepair);
         tracing::warn!(entries = repaired.entries, bytes = repaired.bytes, "the log is repaired");
