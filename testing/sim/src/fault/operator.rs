@@ -12,7 +12,7 @@ use workloads::view::{Member, Probe};
 use workloads::workload::Wire;
 
 use super::strike::Injector;
-use crate::world::Group;
+use crate::world::{Group, Shape};
 
 /// How long an operator repeats the request for a change of the members.
 const INSISTS_FOR: Duration = Duration::from_secs(90);
@@ -98,6 +98,13 @@ impl Injector {
 
     /// Makes brokers delete the files that they may delete.
     pub(super) async fn purge(&self, targets: &[u8]) {
+        // A slave that needs what its master has deleted must be emptied, which no operator does here.
+        if self.cluster.lock().shape() == Shape::Pair {
+            let ends = self.probe.log_end(0).await.zip(self.probe.log_end(1).await);
+            if ends.is_none_or(|(master, slave)| slave < master) {
+                return tracing::info!(?ends, "nothing is deleted while the slave is behind");
+            }
+        }
         for machine in targets {
             let is_done = self.probe.delete_expired(Member::from(machine - 1)).await;
             tracing::info!(machine, is_done, "expired files were deleted");

@@ -43,7 +43,12 @@ impl PopRules {
 struct Moments {
     forgotten: Vec<(u64, u64)>,
     jumps: Vec<(u64, u64)>,
+    /// The ends of hangs of a disk that were longer than the invisible time.
+    thaws: Vec<u64>,
 }
+
+/// Answers that a hanging disk has held up arrive within this time after it.
+const THAWED_WITHIN_US: u64 = 200_000;
 
 impl Moments {
     fn of(faults: &[(u64, FaultNote)], rules: PopRules) -> Self {
@@ -53,7 +58,11 @@ impl Moments {
             (span.from.saturating_sub(rules.forgotten_us), span.to.saturating_add(rules.forgotten_us))
         };
         let jumps = spans.iter().filter(|span| span.nemesis == FaultNote::CLOCK_JUMP);
+        let is_long_hang = |span: &&Span<'_>| {
+            span.nemesis.starts_with(FaultNote::HANGING_DISK) && span.to - span.from >= rules.invisible_us
+        };
         Self {
+            thaws: spans.iter().filter(is_long_hang).map(|span| span.to).collect(),
             forgotten: spans.iter().map(forgotten).collect(),
             jumps: jumps.map(|span| (span.from, span.to)).collect(),
         }
@@ -62,6 +71,11 @@ impl Moments {
     /// Whether the broker may have forgotten a consumer's request of that time.
     fn cover(&self, at: u64) -> bool {
         self.forgotten.iter().any(|(from, to)| (*from..*to).contains(&at))
+    }
+
+    /// Whether the invisible time of a delivery that arrived then may have passed while it waited for a disk.
+    fn is_stale(&self, arrived: u64) -> bool {
+        self.thaws.iter().any(|thaw| (*thaw..thaw.saturating_add(THAWED_WITHIN_US)).contains(&arrived))
     }
 
     /// Whether a clock was set between these two times, or was wrong then.
@@ -208,7 +222,8 @@ fn judge(
         second.invoked < done.unwrap_or(u64::MAX) && moments.has_jump(operation.invoked, second.invoked);
     let is_logged = rules.is_delivery_logged && since == operation.invoked;
     let is_forgotten = moments.cover(since) && !is_logged;
-    let is_excused = is_early || is_forgotten || done.is_some_and(|at| moments.cover(at));
+    let is_stale = operation.outcome != Outcome::Ok && moments.is_stale(since);
+    let is_excused = is_early || is_forgotten || is_stale || done.is_some_and(|at| moments.cover(at));
     finding.documented(is_excused, kind, || {
         format!(
             "value {value}: held from {} us, {:?}, and from {} us",
@@ -358,6 +373,18 @@ mod tests {
             check(&history, &faults, PopRules { is_delivery_logged, ..RULES }).of("two holders")
         };
         assert_eq!((holders(false), holders(true)), (0, 1));
+    }
+
+    #[test]
+    fn a_delivery_may_be_over_when_it_arrives_only_after_a_long_hang_of_a_disk() {
+        let holders = |hangs_from, arrived: u64| {
+            let hang = |at, phase| named("HangingDisk(Leader)", at, phase);
+            let faults = [hang(hangs_from, FaultPhase::Installed), hang(9_000, FaultPhase::Healed)];
+            let held = |after: u64, outcome| hold(1, arrived + after, arrived + after + 9, outcome);
+            let history = [send(1, Outcome::Ok), held(0, Outcome::Fail), held(50, Outcome::Ok)];
+            check(&history, &faults, PopRules { is_delivery_logged: true, ..RULES }).of("two holders")
+        };
+        assert_eq!([holders(10, 9_010), holders(8_000, 9_010), holders(10, 300_000)], [0, 1, 1]);
     }
 
     #[test]

@@ -276,6 +276,8 @@ impl FaultNote {
     pub const CLOCK_JUMP: &'static str = "clock-jump";
     /// The beginning of the names of the nemeses that remove files of queues.
     pub const QUEUE_FILES_LOST: &'static str = "QueueFilesLost";
+    /// The same for those that make a disk hang.
+    pub const HANGING_DISK: &'static str = "HangingDisk";
 }
 
 impl Event {

@@ -83,6 +83,14 @@ impl Probe {
         Some((if state.serves { Role::Leader } else { Role::Follower }, state.term))
     }
 
+    /// Where a broker's commit log ends; `None` if it does not answer.
+    pub async fn log_end(&self, member: Member) -> Option<u64> {
+        let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
+        let answer = self.ask(self.cluster.broker(member), request).await?;
+        let info: serde_json::Value = serde_json::from_slice(&answer.body).ok()?;
+        info["table"]["commitLogMaxOffset"].as_str()?.parse().ok()
+    }
+
     /// The state of a replica of a group; `None` if it does not answer.
     pub async fn state(&self, member: Member) -> Option<ReplicaState> {
         let request = RemotingCommand::request(RequestCode::RaftStatus);
