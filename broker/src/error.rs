@@ -71,10 +71,6 @@ pub enum BrokerError {
     #[error("lite topics and light queues are disabled: set enableLmq=true and enableMultiDispatch=true")]
     LightQueuesDisabled,
     #[error(
-        "lite topics and light queues need one restart with enableLmq=true, because another release has written this store"
-    )]
-    LightQueuesUnsearched,
-    #[error(
         "no room for another light queue or lite topic: at most {max} are allowed (enableLmqQuota, maxLmqConsumeQueueNum)"
     )]
     LightQuota { max: usize },
@@ -375,7 +371,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::ConfigKeyForbidden { .. }
             | BrokerError::ConfigKeyNeedsFile { .. } => Self::NoPermission,
             BrokerError::TopicUnknown { .. } | BrokerError::AdminTopicUnknown { .. } => Self::TopicNotExist,
-            BrokerError::LightQueuesDisabled | BrokerError::LightQueuesUnsearched | BrokerError::LiteRefused { .. } => Self::IllegalOperation,
+            BrokerError::LightQueuesDisabled | BrokerError::LiteRefused { .. } => Self::IllegalOperation,
             BrokerError::NotLite { .. } => Self::InvalidParameter,
             BrokerError::LiteQuota { .. } => Self::LiteSubscriptionQuotaExceeded,
             BrokerError::LiteOffsetUnknown { .. } => Self::NoMessage,
@@ -482,6 +478,7 @@ fn store_code(error: &StoreError) -> ResponseCode {
         StoreError::TooLarge { .. } | StoreError::NotRecords { .. } | StoreError::PropertiesHole { .. } => {
             ResponseCode::MessageIllegal
         }
+        StoreError::LightUnsearched => ResponseCode::IllegalOperation,
         StoreError::TopicName { .. } => ResponseCode::InvalidParameter,
         StoreError::QueueDeleted { .. } => ResponseCode::TopicNotExist,
         _ => ResponseCode::SystemError,

@@ -131,6 +131,7 @@ impl LiteService {
         if !topic.is_readable() {
             return Err(BrokerError::TopicNotReadable { topic: parent.to_owned() });
         }
+        writer.store.light().check_searched()?;
         // Messages that were accepted stay readable when the keys are switched off, or the topic gets another type.
         if writer.store.light().count_of(parent) == 0 {
             if !topic.is_lite() {

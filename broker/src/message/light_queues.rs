@@ -73,9 +73,7 @@ impl Sender {
             let is_off = matches!(error, BrokerError::LightQueuesDisabled);
             return if is_off && !(lite_topic.is_some() && topic.is_lite()) { Ok(None) } else { Err(error) };
         }
-        if !self.writer.store.light().is_searched() {
-            return Err(BrokerError::LightQueuesUnsearched);
-        }
+        self.writer.store.light().check_searched()?;
         sent.leave_out_light_queues();
         let listed = listed.unwrap_or_default().split(',').filter(|name| !name.is_empty());
         let joined = match lite_topic {
@@ -166,6 +164,11 @@ impl MessageWriter {
         let Some(queues) = accepted_queues(message.properties).filter(is_due) else {
             return self.append_message(message, wait, done);
         };
+        if let Err(error) = self.store.light().check_searched() {
+            // A failed append is tried again; an error of this function would end the message.
+            done.appended(Err(error.into()));
+            return Ok(());
+        }
         // An earlier release stored any properties.
         let is_valid = queues.split(',').all(|name| light::validate(name).is_ok());
         let mut text = names::without(message.properties, &RESERVED);

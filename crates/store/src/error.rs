@@ -30,6 +30,11 @@ pub enum StoreError {
         /// The used part of the disk when it was last looked at.
         used_percent: u8,
     },
+    /// The log may have messages of light queues that are not indexed; nothing was read or stored.
+    #[error(
+        "lite topics and light queues need one restart with enableLmq=true, because another release has written this store"
+    )]
+    LightUnsearched,
     /// The store is closing, or closed; nothing of this put was or will be stored.
     #[error("the store is closing")]
     ShuttingDown,

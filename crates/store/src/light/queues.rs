@@ -175,9 +175,10 @@ impl LightQueues {
         self.index.read().may_lack_ends
     }
 
-    /// Whether the log has no message that an earlier release left out of these queues. Otherwise its offset could be assigned again.
-    pub fn is_searched(&self) -> bool {
-        self.is_searched
+    /// Fails if the log may have a message that an earlier release left out of these queues: a reader would skip it, and a writer
+    /// would assign its offset again.
+    pub fn check_searched(&self) -> Result<(), crate::StoreError> {
+        if self.is_searched { Ok(()) } else { Err(crate::StoreError::LightUnsearched) }
     }
 
     pub(crate) fn note_lost_ends(&self) {

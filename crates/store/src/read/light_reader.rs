@@ -30,6 +30,7 @@ impl StoreState {
         from: u64,
         count_max: usize,
     ) -> Result<Option<(LightQueue, Vec<LightUnit>)>, StoreError> {
+        self.light.check_searched()?;
         let mut rewritten = Vec::new();
         loop {
             let run = match self.light.units(name, (from, count_max.max(1)), self.segments.start()) {

@@ -84,10 +84,11 @@ impl MessageStore {
         let checkpoint_ends = ends.as_ref().filter(|_| !is_writer && !checkpoint.is_damaged).cloned();
         // A Raft group's version keeps earlier releases away from messages of light queues.
         let knows_light = !is_writer || checkpoint.knows_light || segments.start() == segments.end();
-        let has_unindexed = !knows_light && config.light_enabled && light_recovery::has_messages(&segments);
+        let uses_light = config.light_enabled || checkpoint.has_light;
+        let has_unindexed = !knows_light && uses_light && light_recovery::has_messages(&segments);
         let (mut light, loaded) =
             LightQueues::open(disk.clone(), &config.root, checkpoint.has_light || has_unindexed);
-        light.is_searched = knows_light || config.light_enabled;
+        light.is_searched = knows_light || uses_light;
         let lacks_light =
             has_unindexed || !light_recovery::catch_up(&light, loaded, &segments, checkpoint.position);
         let known = Known {

@@ -165,14 +165,14 @@ fn the_first_start_with_light_queues_enabled_finds_what_an_earlier_release_passe
         rig.disk.remove(file.as_ref()).unwrap();
     }
     rig.open();
-    assert!(!rig.store().light().is_searched());
+    assert!(matches!(rig.store().read_light(&request(A, 0, 0)), Err(store::StoreError::LightUnsearched)));
     rig.store().close().unwrap();
     rig.config.light_enabled = true;
     rig.open();
     assert_filled(&rig);
     rig.restart();
     assert_filled(&rig);
-    assert!(rig.store().light().is_searched() && !rig.store().light().may_lack_ends());
+    assert!(!rig.store().light().may_lack_ends());
 }
 
 #[test]
