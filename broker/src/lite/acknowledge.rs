@@ -176,6 +176,14 @@ async fn give_up(service: Arc<LiteService>, request: Request) -> Answer {
     let (group, _) = service.group(named.bound().group)?;
     let until_ms = service.table().now().ms.saturating_add(BURIED_WITHIN_MS);
     service.change(named.change(Verdict::Hide(message.offset, until_ms))).await?;
+    let is_held = |entry: &Entry| {
+        let is_claimed = entry.dispatch.claimed.contains(named.name);
+        !is_claimed && entry.state.session(named.name).delivery_at(named.at_ms).is_some()
+    };
+    // A receive may have been faster. From now on none claims the session.
+    if !service.table().lock().get(named.bound()).is_some_and(is_held) {
+        return Ok(success().with_ext(own_fields::WITHOUT_EFFECT, "true"));
+    }
     service.bury(&group, message.position, message.count).await?;
     service.change(named.change(Verdict::Done(message.offset))).await?;
     Ok(success())

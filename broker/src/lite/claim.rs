@@ -8,7 +8,7 @@ use store::{LightQueues, Shards};
 
 use super::dispatch::{ALL, Dispatch, Line, Now};
 use super::group_state::GroupState;
-use super::session::Session;
+use super::session::{Delivered, Session, Status};
 
 /// The most sessions that one look checks, and that it takes from a scan.
 const CHECKED_MAX: usize = 256;
@@ -65,12 +65,17 @@ impl Look<'_> {
     }
 
     /// Claims what the client got from its receive with this id, to hide it until `until_ms`. It leaves out what the client has hidden
-    /// for longer: then the client has its answer, and this request was delayed.
+    /// for longer, or suspended: then the client has its answer, and this request was delayed.
     pub(super) fn repeat(&self, dispatch: &mut Dispatch, id: &str, until_ms: i64) -> Option<Looked> {
         let again = |name: &Arc<str>| {
             let session = self.state.sessions.get(name).filter(|session| self.may_get(session))?;
             let delivery = session.delivery.as_ref()?;
-            if delivery.visible_ms() > until_ms || dispatch.hiding.contains_key(name) {
+            let is_suspended =
+                |held: &Delivered| held.status == Status::Suspended && held.visible_ms > self.now.ms;
+            if delivery.visible_ms() > until_ms
+                || delivery.open().any(is_suspended)
+                || dispatch.hiding.contains_key(name)
+            {
                 return None;
             }
             let (from, count_max) = (self.unread(name, session)?.start, delivery.messages.len());

@@ -425,12 +425,12 @@ async fn a_delayed_copy_of_a_receive_does_not_shorten_a_suspension() {
     subscribe(&client, "a").await;
     client.send(to("a", "a0")).await;
     let receive =
-        || client.receive_with(PARENT, Some(10_000), |asked| asked.attempt_id = Some("1".to_owned()));
+        || client.receive_with(PARENT, Some(30_000), |asked| asked.attempt_id = Some("1".to_owned()));
     let suspend = ChangeInvisibleDurationRequest {
         group: Some(Resource::named(GROUP)),
         topic: Some(Resource::named(PARENT)),
         receipt_handle: receive().await.1[0].handle.clone(),
-        invisible_duration: Some(Duration_::from_ms(600_000)),
+        invisible_duration: Some(Duration_::from_ms(9_000)),
         suspend: Some(true),
         ..ChangeInvisibleDurationRequest::default()
     };
