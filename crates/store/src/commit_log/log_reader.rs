@@ -183,7 +183,14 @@ impl<'a> LogReader<'a> {
                 },
                 RecordHead::Filler { len } => Some(len as usize).filter(|_| self.is_filler(len)),
                 RecordHead::Unknown { magic: MAGIC_ENTRY, len } => {
-                    let step = entry_step(rest, len, self.left());
+                    // The limit may lie between two messages of an entry.
+                    let left = match rest.get(ENTRY_KIND_AT) {
+                        Some(&ENTRY_KIND_MESSAGES) if self.limit < self.segments.end() => {
+                            (self.segment_end() - self.position) as usize
+                        }
+                        _ => self.left(),
+                    };
+                    let step = entry_step(rest, len, left);
                     if self.is_at_wanted_changes()
                         && let Some(changes) = step.and_then(|len| rest.get(ENTRY_HEADER_BYTES..len))
                         && !found(Found::Changes { position: self.position, changes })?
@@ -434,6 +441,14 @@ mod tests {
         log.entry_of_messages(2);
         assert_eq!(log.walk(u64::MAX), (7, log.end));
         assert_eq!(log.walk(log.end), (7, log.end));
+    }
+
+    #[test]
+    fn a_walk_can_end_between_two_messages_of_an_entry() {
+        let mut log = Log::new();
+        log.entry_of_messages(3);
+        let limit = (ENTRY_HEADER_BYTES + 2 * log.message(0).len()) as u64;
+        assert_eq!(log.walk(limit), (2, limit));
     }
 
     #[test]
