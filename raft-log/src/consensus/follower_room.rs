@@ -41,8 +41,9 @@ impl FollowerRoom {
                 && first.position == start + segments.segment_bytes())
         {
             if end > segments.end() {
-                let segments = segments.clone();
-                let reserve = move || segments.reserve(first.position, end).map_err(LogError::from);
+                // Entries from before a snapshot may still arrive. Room for them would let an emptied log begin there.
+                let (segments, from) = (segments.clone(), first.position.max(replica.log.end()));
+                let reserve = move || segments.reserve(from, end).map_err(LogError::from);
                 match replica.runtime.blocking(reserve).await {
                     Err(error) if error.is_full() => {
                         replica.background.found_no_room(known.saturating_sub(1));
@@ -74,21 +75,36 @@ mod tests {
     use super::*;
     use crate::membership::vote_eligibility::Past;
     use crate::storage::entry::StoredEntry;
+    use crate::storage::entry_header::EntryId;
     use crate::storage::flush::FlushMode;
+    use crate::storage::log::Reset;
     use crate::storage::recovery::header_at;
     use crate::test_replica::{SEGMENT_BYTES, TestReplica};
 
-    /// A leader that takes an emptied replica to be further along sends such an entry.
-    #[tokio::test]
-    async fn an_empty_log_makes_no_room_for_an_entry_of_its_second_segment() {
+    fn entry_of_the_second_segment() -> LogEntry {
         let leader = TestReplica::new(1);
         leader.make(BTreeMap::new(), 30);
         let log = leader.open(FlushMode::Sync).unwrap();
         let header = header_at(log.segments(), SEGMENT_BYTES).unwrap().expect("an entry");
         let bytes = log.raw(SEGMENT_BYTES, header.total as usize).unwrap();
-        let entry = LogEntry::try_from(StoredEntry::new(header, bytes).unwrap()).unwrap();
+        LogEntry::try_from(StoredEntry::new(header, bytes).unwrap()).unwrap()
+    }
+
+    /// A leader that takes an emptied replica to be further along sends such an entry.
+    #[tokio::test]
+    async fn an_empty_log_makes_no_room_for_an_entry_of_its_second_segment() {
         let empty = TestReplica::new(2).replica(Past::New);
-        FollowerRoom::default().make(&empty, &[entry]).await.unwrap();
+        FollowerRoom::default().make(&empty, &[entry_of_the_second_segment()]).await.unwrap();
         assert_eq!(empty.log.segments().start(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_log_that_begins_behind_a_snapshot_makes_no_room_for_older_entries() {
+        let replica = TestReplica::new(2).replica(Past::Member);
+        let last = EntryId { term: 1, node: 1, index: 100 };
+        let reset = Reset { last, last_crc: 0, next_position: 9 * SEGMENT_BYTES, is_copied: false };
+        replica.log.reset(reset).unwrap();
+        FollowerRoom::default().make(&replica, &[entry_of_the_second_segment()]).await.unwrap();
+        assert_eq!(replica.log.segments().start(), replica.log.segments().end());
     }
 }
