@@ -1,7 +1,7 @@
 //! Repairs a running log: replaces an entry that does not match its checksum, or a part that the disk cannot read, by another
 //! member's bytes.
 //!
-//! Only the applied part is repaired: it is the same on every replica, and no replica changes it.
+//! Only the committed part is repaired: it is the same on every replica, and no replica changes it.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -52,7 +52,8 @@ impl OnlineRepair {
         if lost.is_empty() {
             return Ok(false);
         }
-        if lost.iter().any(|part| part.start < end && part.end.min(end) > replica.applied.position()) {
+        let committed = committed_end(replica);
+        if lost.iter().any(|part| part.start < end && part.end.min(end) > committed) {
             return Err(GroupError::Refused("the unreadable entries are not committed yet".to_owned()));
         }
         self.replace(replica, &Lost::Parts(lost, end)).await.map(|()| true)
@@ -145,6 +146,12 @@ async fn fetch_entries(
     Ok(fetched.freeze())
 }
 
+/// How far the log is known to be committed. A start that replays it has applied less.
+fn committed_end(replica: &Replica) -> u64 {
+    let last = replica.log.committed().and_then(|id| replica.log.header(id.index).ok().flatten());
+    last.map_or(0, |last| last.position + u64::from(last.total)).max(replica.applied.position())
+}
+
 /// Whether a good entry begins at `position`.
 fn is_whole(replica: &Replica, position: u64) -> Result<bool, LogError> {
     let segments = replica.log.segments();
@@ -164,6 +171,14 @@ mod tests {
     use crate::net::connection::Connection;
     use crate::net::handshake::{Hello, decode_first};
     use crate::test_replica::{SEGMENT_BYTES, TestReplica};
+
+    #[test]
+    fn committed_entries_can_be_repaired_before_they_are_applied() {
+        let started = TestReplica::new(1);
+        started.make(std::collections::BTreeMap::new(), 30);
+        let replica = started.replica(Past::Member);
+        assert_eq!((replica.applied.position(), committed_end(&replica)), (0, replica.log.end()));
+    }
 
     #[tokio::test]
     async fn a_member_that_is_asked_for_an_entry_learns_what_its_store_acknowledged() {
