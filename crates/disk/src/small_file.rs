@@ -253,14 +253,14 @@ mod tests {
 
     #[test]
     fn the_file_itself_is_there_at_every_step_of_its_replacement() {
-        for step in 0..12 {
+        for (step, seed) in (0..12).flat_map(|step| (0..32).map(move |seed| (step, seed))) {
             let disk = MemDisk::new();
             let path = Path::new("/checkpoint");
             replace_file(&disk, path, b"1").unwrap();
             replace_file(&disk, path, b"2").unwrap();
             disk.power_off_after(step);
             let _ = replace_file(&disk, path, b"3");
-            disk.crash_with(step);
+            disk.crash_with(seed);
             let both = [path, &bak_path(path)].map(|path| read_whole(&disk, path).unwrap());
             assert!(both[0].is_some(), "step {step}");
             assert!(both.contains(&Some(b"2".to_vec())), "the content from before is there, step {step}");
