@@ -23,6 +23,8 @@ macro_rules! branches {
 branches! {
     /// A running replica installs a snapshot.
     SnapshotInstall,
+    /// A replica cannot restore a leader's snapshot, and takes another replica's state instead.
+    FailedRestore,
     /// A replica starts from its snapshot, because its saved tables are missing or older.
     StartFromSnapshot,
     /// A replica starts with a checkpoint that is ahead of its saved tables.

@@ -86,6 +86,7 @@ impl Applier {
         if let Err(error) = self.restore(restore) {
             let index = restore.last.index;
             tracing::error!(index, %error, "this snapshot cannot be restored: the replica rebuilds its state from another one");
+            disk::reached(disk::Rare::FailedRestore);
             return self.suspend();
         }
         self.resume(&mut self.suspension.lock());
