@@ -103,10 +103,12 @@ impl OffsetRequests {
     }
 
     /// Where a group continues in a light queue: at the first message if it has no offset, or one of an expired queue of that name.
-    /// A slave may only lack the newest messages.
+    /// A slave may lack the oldest and the newest messages.
     fn in_light_queue(&self, topic: &str, queue: u32, stored: Option<i64>) -> i64 {
-        let counts =
-            |offset: &i64| unsigned(*offset) <= self.store.max_offset(topic, queue) || !self.log.is_leader();
+        if !self.log.is_leader() {
+            return stored.unwrap_or(0);
+        }
+        let counts = |offset: &i64| unsigned(*offset) <= self.store.max_offset(topic, queue);
         stored.filter(counts).unwrap_or_else(|| signed(self.store.min_offset(topic, queue)))
     }
 
