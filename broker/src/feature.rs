@@ -54,6 +54,11 @@ pub(crate) trait Feature: Debug + Send + Sync {
         Vec::new()
     }
 
+    /// The same at the start of a slave, for tables that it does not copy: its log will grow past their positions with other messages.
+    fn corrections_at_slave(&self, _store: &MessageStore) -> Vec<Change> {
+        Vec::new()
+    }
+
     /// The changes that go with the reset of a group's offsets in these queues.
     fn reset_changes(&self, _group: &str, _topic: &str, _offsets: &QueueOffsets) -> Vec<Change> {
         Vec::new()

@@ -75,6 +75,10 @@ impl LogOwner for BrokerOwner {
         changes
     }
 
+    fn corrections_at_slave(&self, store: &MessageStore) -> Vec<Change> {
+        self.features.iter().flat_map(|feature| feature.corrections_at_slave(store)).collect()
+    }
+
     fn has_lagged(&self, store: &MessageStore, is_new_import: bool) -> bool {
         let is_beyond = |(group, topic): (String, String)| {
             // RocketMQ keeps the offsets of removed queues, and version 4 those of deleted topics.

@@ -1,5 +1,6 @@
 //! Lite groups over remoting: subscriptions, one delivery of a lite topic at a time, expiry, and what survives a leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker::Broker;
@@ -10,12 +11,13 @@ use protocol::body::{
 };
 use protocol::header::{PopLiteMessageRequestHeader, PopLiteMessageResponseHeader};
 use protocol::{RemotingCommand, RequestCode, own_fields};
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use crate::popping::delete_topic;
 use crate::repeated_sends::update_topic;
 use crate::simulated::World;
-use crate::support::{Client, messages_of, until_asked};
+use crate::support::{Client, messages_of, start_in, until_asked};
 use crate::trio::Trio;
 
 pub const ON: [(&str, &str); 4] = [
@@ -274,6 +276,44 @@ async fn a_delivery_that_outlives_its_lite_topic_holds_up_no_later_message() {
     assert!(receive(&client, "x", 1).await.is_empty());
     send(&client, &["a1"]).await;
     assert_eq!(consume(&client, "x").await, ["a1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delivery_that_ends_after_its_only_client_has_left_holds_up_no_later_message() {
+    let (_world, _broker, client) = serving(&[]).await;
+    subscribe(&client, "x", &["a"]).await;
+    send(&client, &["a0"]).await;
+    let held = receive(&client, "x", 1).await;
+    assert_eq!(control(&client, "x", Action::CompleteRemove, &[], None).await, 0);
+    assert!(acknowledge(&client, &held[0]).await);
+    subscribe(&client, "y", &["a"]).await;
+    assert!(receive(&client, "y", 1).await.is_empty());
+    send(&client, &["a1"]).await;
+    assert_eq!(consume(&client, "y").await, ["a1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_master_that_starts_as_a_slave_forgets_the_progress_that_its_log_lacks() {
+    let [whole, emptied] = [(); 2].map(|()| Arc::new(TempDir::new().unwrap()));
+    let move_tables = |from: &TempDir, to: &TempDir| {
+        std::fs::create_dir_all(to.path().join("store")).unwrap();
+        std::fs::rename(from.path().join("store/config"), to.path().join("store/config")).unwrap();
+    };
+    let master = start_in(&whole, &ON).await;
+    let client = master.client();
+    create(&client, &[]).await;
+    subscribe(&client, "x", &["a"]).await;
+    send(&client, &["a0"]).await;
+    assert_eq!(consume(&client, "x").await, ["a0"]);
+    master.stop().await;
+
+    move_tables(&whole, &emptied);
+    start_in(&emptied, &[ON[0], ON[1], ("brokerRole", "SLAVE"), ("brokerId", "1")]).await.stop().await;
+    // As if the slave had then copied other messages to the same positions.
+    move_tables(&emptied, &whole);
+    let master = start_in(&whole, &ON).await;
+    assert_eq!(consume(&master.client(), "x").await, ["a0"]);
+    master.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -39,6 +39,11 @@ pub trait LogOwner: Send + Sync + 'static {
     /// copy of a running broker's files has a log that is older than its tables.
     fn corrections(&self, store: &MessageStore) -> Vec<Change>;
 
+    /// The same at the start of a slave, for the tables that it does not copy from its master.
+    fn corrections_at_slave(&self, _store: &MessageStore) -> Vec<Change> {
+        Vec::new()
+    }
+
     /// Whether the store was a slave's or was just imported, and consumers have committed offsets that it would assign again. Ask
     /// before `corrections`.
     fn has_lagged(&self, _store: &MessageStore, _is_new_import: bool) -> bool {

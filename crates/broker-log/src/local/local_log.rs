@@ -120,6 +120,8 @@ impl LocalLog {
                 changes.append(&mut log.owner.entries_lost(Loss::Restore, &log.store, log.group_version()));
             }
             changes.append(&mut log.owner.corrections(&log.store));
+        } else {
+            changes.append(&mut log.owner.corrections_at_slave(&log.store));
         }
         match log.files.change_now(&changes, &log.effects()) {
             // A broker starts on a full disk too, so that an operator can make room on it.
