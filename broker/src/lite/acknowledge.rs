@@ -138,14 +138,10 @@ fn answer(service: &LiteService, request: &Request, reply: Reply) {
         Ok(read) => read,
         Err(error) => return reply.answer(Err(error)),
     };
-    let is_repeated = |entry: &Entry| entry.dispatch.repeated.contains(named.name);
-    let is_return = matches!(verdict, Verdict::Return(_));
-    if named.message.is_none()
-        || (is_return && service.table().lock().get(named.bound()).is_some_and(is_repeated))
-    {
+    if named.message.is_none() {
         return reply.answer(Ok(response.with_ext(own_fields::WITHOUT_EFFECT, "true")));
     }
-    let hidden: Option<Arc<str>> = (!is_return).then(|| named.name.into());
+    let hidden: Option<Arc<str>> = (!matches!(verdict, Verdict::Return(_))).then(|| named.name.into());
     // A receive that has claimed the session may get into the log first. No later one claims it before the verdict is there.
     let is_too_late =
         service.table().lock().get_mut(named.bound()).is_none_or(|Entry { state, dispatch }| {
@@ -224,7 +220,6 @@ pub(super) async fn leases(service: Arc<LiteService>, request: Request) -> Answe
             }
             ("confirm" | "renew", None) => return Ok(success()),
             ("return", _) => listed
-                .filter(|(name, _)| !entry.dispatch.repeated.contains(*name))
                 .map(|(name, at_ms)| Operation::Answer(name.to_owned(), at_ms, Verdict::Suspend(0)))
                 .collect(),
             ("release", _) => {

@@ -86,7 +86,6 @@ impl Look<'_> {
                 count_max,
                 is_repeated: true,
             };
-            dispatch.repeated.insert(Arc::clone(name));
             dispatch.claimed.insert(Arc::clone(name)).then_some(claimed)
         };
         let claimed: Vec<_> = self.state.held_by(self.client, Some(id)).filter_map(again).collect();
@@ -117,7 +116,6 @@ impl Look<'_> {
             }
             let count = wanted.min(unread.end - unread.start);
             wanted -= count;
-            dispatch.repeated.remove(&name);
             dispatch.claimed.insert(Arc::clone(&name));
             let (session, from, count_max) = (session.clone(), unread.start, count as usize);
             claimed.push(Claimed { name, session, from, count_max, is_repeated: false });

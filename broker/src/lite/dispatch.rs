@@ -88,8 +88,6 @@ pub(super) struct Dispatch {
     pub(super) consumers: BTreeMap<Box<str>, Consumer>,
     /// Sessions whose messages a receive reads, or whose delivery is on its way to the log.
     pub(super) claimed: HashSet<Arc<str>>,
-    /// Sessions whose delivery repeats an earlier one. If it is not written, the consumer may hold the messages all the same.
-    pub(super) repeated: HashSet<Arc<str>>,
     /// Sessions for which acknowledgements or changes of an invisible time are on their way to the log, with the number of these.
     pub(super) hiding: HashMap<Arc<str>, u32>,
     /// When sessions with a delivery are looked at again.
@@ -100,9 +98,6 @@ pub(super) struct Dispatch {
 impl Dispatch {
     /// Notes that a session has changed, or is no longer claimed.
     pub(super) fn offer(&mut self, name: &Arc<str>, session: &Session) {
-        if session.delivery.is_none() {
-            self.repeated.remove(name);
-        }
         if self.lines.is_empty() {
             return self.set_timer(name, None);
         }

@@ -340,12 +340,11 @@ impl LiteService {
         {
             let groups = self.table().lock();
             for ((name, ..), own) in sessions.into_iter().zip(outgoing) {
-                let Some(entry) = groups.get(bound) else { break };
-                if entry.state.session(&name).delivery_at(at_ms).is_some_and(|held| *held.attempt == to) {
+                let delivery =
+                    groups.get(bound).and_then(|entry| entry.state.sessions.get(&name)?.delivery_at(at_ms));
+                if delivery.is_some_and(|delivery| *delivery.attempt == to) {
                     messages.extend(own);
-                    if !entry.dispatch.repeated.contains(&*name) {
-                        given.push(name);
-                    }
+                    given.push(name);
                 }
             }
         }

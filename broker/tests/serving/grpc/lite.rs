@@ -420,27 +420,6 @@ async fn a_repeated_attempt_gets_the_same_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delayed_copy_of_a_receive_that_is_not_written_frees_nothing() {
-    let (_world, _broker, client) = master(&[]).await;
-    subscribe(&client, "a").await;
-    // More than the test client's window.
-    client.send(Message { body: "x".repeat(2 << 20).into(), ..to("a", "x") }).await;
-    let (_, held) = client.receive_with(PARENT, None, |asked| asked.attempt_id = Some("1".to_owned())).await;
-    assert_eq!(held.len(), 1);
-    let copy = ReceiveMessageRequest {
-        group: Some(Resource::named(GROUP)),
-        message_queue: Some(MessageQueue { topic: Some(Resource::named(PARENT)), ..MessageQueue::default() }),
-        auto_renew: true,
-        attempt_id: Some("1".to_owned()),
-        ..ReceiveMessageRequest::default()
-    };
-    let unread: Answers<ReceiveMessageResponse> = client.0.ask("ReceiveMessage", &copy).await.unwrap();
-    pass(3).await;
-    drop(unread);
-    assert_eq!(client.receive(PARENT, 30_000).await.len(), 0);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_delayed_copy_of_a_receive_does_not_shorten_a_suspension() {
     let (_world, _broker, client) = master(&[]).await;
     subscribe(&client, "a").await;
