@@ -55,6 +55,15 @@ impl RaftReplica {
         }
     }
 
+    /// Commits what a leader has noted before its log stops. It may have been elected after the transfer of its planned stop.
+    pub(super) async fn finish_before_stop(&self) {
+        let is_leader = self.log.status().borrow().role == Role::Leader;
+        if is_leader {
+            self.state.hold().keep();
+            self.finish(FINISHED_WITHIN).await;
+        }
+    }
+
     /// Waits until all admitted requests are committed, so that the transfer refuses none. The leader must be on hold.
     async fn finish(&self, within: Duration) {
         let done = async {

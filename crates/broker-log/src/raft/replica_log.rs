@@ -214,6 +214,7 @@ impl BrokerLog for RaftReplica {
     fn close(&self) -> BoxFuture<'_, Result<(), OperationError>> {
         Box::pin(async {
             let is_released = self.reserve.release_if_short();
+            self.finish_before_stop().await;
             let stopped = self.log.stop(STOP_WITHIN).await;
             // Not earlier: the store writes its last checkpoint, which holds no units, only if no entry was applied after this save.
             if let Err(error) = self.applier.save_whole() {
