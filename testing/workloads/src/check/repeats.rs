@@ -82,11 +82,12 @@ fn is_excuse(fault: &Span<'_>, mode: Mode) -> bool {
     !HARMLESS.contains(&fault.nemesis)
 }
 
-/// Whether a send began while no machine had power, and outlasted an attempt. One that spends most of its time on a dead machine may be
-/// given up while a follower has it, although the leader answers in time.
+/// Whether a send began while all machines were without power or being stopped, and outlasted an attempt. One that spends most of its time
+/// without a leader may be given up while a follower has it, although the leader answers in time.
 fn may_give_up(fault: &Span<'_>, invoked: u64, returned: u64) -> bool {
     let powerless = fault.from.saturating_add(POWERLESS_AFTER_US)..fault.to;
-    fault.nemesis == "PowerCut(All)" && powerless.contains(&invoked) && returned - invoked >= ATTEMPT_US
+    let hits_all = ["PowerCut(All)", "Stop(All)"].contains(&fault.nemesis);
+    hits_all && powerless.contains(&invoked) && returned - invoked >= ATTEMPT_US
 }
 
 /// The same for a dead letter, which is no retry of a send: its request is served again unless the message was acknowledged.
