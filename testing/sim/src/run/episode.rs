@@ -63,7 +63,9 @@ impl Episode {
         dice: &Dice,
     ) -> Option<String> {
         let name = format!("{self:?}");
-        let stage = Stage::new(cluster, view, &name);
+        // The offsets of a recreated topic may begin at 0 again.
+        let suffix = if self == Self::CutDeletion { ClusterView::MADE_AGAIN } else { "" };
+        let stage = Stage::new(cluster, view, &format!("{name}{suffix}"));
         let mut dice = dice.fork(&name);
         let played = async {
             stage.prepare().await;
