@@ -69,6 +69,15 @@ impl Injector {
         tracing::info!(machine, is_back, "a replica was replaced");
     }
 
+    /// The same in the background, for the machine with this name.
+    pub(crate) fn replace_named(&self, name: &str) {
+        let cluster = self.cluster.lock();
+        let targets: Vec<u8> =
+            cluster.brokers().filter(|number| cluster.machine(*number).name() == name).collect();
+        let operator = self.clone();
+        tokio::spawn(async move { operator.replace(&targets).await });
+    }
+
     async fn insist_in_all(&self, machine: u8, change: Change) -> bool {
         let groups = self.cluster.lock().shape().groups();
         let changed = join_all(groups.map(|group| self.insist(group, machine, change))).await;

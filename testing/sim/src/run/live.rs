@@ -76,7 +76,9 @@ async fn live(scenario: &Scenario) -> Outcome {
     let (recorder, recorded) = Recorder::in_memory();
     let ended: Arc<Mutex<Ends>> = Arc::default();
     let diverged: Arc<Mutex<BTreeSet<String>>> = Arc::default();
-    let keeping = tokio::spawn(keep_up(Arc::clone(&cluster), Arc::clone(&ended), Arc::clone(&diverged)));
+    let operator = Injector::new(&cluster, &view, &recorder, &mut dice.fork("operator"));
+    let keeping =
+        tokio::spawn(keep_up(Arc::clone(&cluster), operator, Arc::clone(&ended), Arc::clone(&diverged)));
     let groups = scenario.shape.groups().filter(|_| scenario.shape.is_raft());
     let leaders = Arc::new(Mutex::new(groups.map(|_| Leaders::default()).collect::<Vec<_>>()));
     let watching = tokio::spawn(leaders::watch(Arc::clone(&cluster), recorder.clone(), Arc::clone(&leaders)));
@@ -240,17 +242,22 @@ fn has_failed_sync(faults: &[Planned]) -> bool {
     faults.iter().any(|planned| matches!(planned.fault, Fault::FailedSync(_)))
 }
 
-/// Restarts processes that have ended, as a service manager does, and notes those that ended by themselves or diverged.
+/// Restarts processes that have ended, as a service manager does, and notes those that ended by themselves or diverged. A replica
+/// that no peer can repair, because retention has deleted the damaged part, is replaced as its error says (`docs/known-limits.md`).
 async fn keep_up(
     cluster: Arc<Mutex<Cluster>>,
+    operator: Injector,
     ended: Arc<Mutex<Ends>>,
     diverged: Arc<Mutex<BTreeSet<String>>>,
 ) {
     loop {
         tokio::time::sleep(RESTARTS).await;
         digests::note_diverged(&cluster.lock(), &mut diverged.lock());
-        for (machine, reason) in cluster.lock().restart_ended() {
-            if is_own_end(&reason) {
+        let restarted = cluster.lock().restart_ended();
+        for (machine, reason) in restarted {
+            if reason.contains("no peer can repair it: the other members have deleted everything") {
+                operator.replace_named(&machine);
+            } else if is_own_end(&reason) {
                 *ended.lock().entry((machine, reason)).or_default() += 1;
             }
         }
