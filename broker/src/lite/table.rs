@@ -39,7 +39,7 @@ impl Entry {
         self.dispatch.offer(name, self.state.session(name));
     }
 
-    /// Notes that a change of an invisible time is in force, or has failed.
+    /// Notes that an acknowledgement or a change of an invisible time is in force, or has failed.
     pub(super) fn end_hiding(&mut self, name: &Arc<str>) {
         let others = self.dispatch.hiding.remove(name).map_or(0, |count| count - 1);
         if others > 0 {
