@@ -13,6 +13,7 @@ use crate::consensus::types::{RaftHandle, Types};
 use crate::error::GroupError;
 use crate::membership::admission::ChangeMembers;
 use crate::membership::replica::Replica;
+use crate::storage::entry_header::EntryId;
 use crate::storage::members::Member;
 
 /// How long openraft may take for a snapshot, or for the purge behind it.
@@ -121,23 +122,32 @@ impl GroupChanges {
         let has_snapshot =
             wait.metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index >= index), "snapshot");
         has_snapshot.await.map_err(|_| GroupError::TimedOut)?;
-        let upto =
-            replica.snapshots.current().and_then(|snapshot| snapshot.last).map_or(index, |id| id.index);
-        self.purge(replica, upto).await
+        match replica.snapshots.current().and_then(|snapshot| snapshot.last) {
+            Some(upto) => self.purge(replica, upto).await,
+            None => Err(refused("no snapshot covers the entries")),
+        }
     }
 
     /// Hides the entries up to `upto`, which a snapshot covers.
-    async fn purge(&self, replica: &Replica, upto: u64) -> Result<(), GroupError> {
+    async fn purge(&self, replica: &Replica, upto: EntryId) -> Result<(), GroupError> {
         let give_up = replica.runtime.now() + SNAPSHOT_TIMEOUT;
         loop {
-            self.0.trigger().purge_log(upto).await.map_err(refused)?;
+            let is_covered =
+                self.0.metrics().borrow_watched().snapshot.is_some_and(|id| id.index >= upto.index);
+            self.0.trigger().purge_log(upto.index).await.map_err(refused)?;
             let wait = self.0.wait(Some(PURGE_INTERVAL));
             let is_purged =
-                wait.metrics(|metrics| metrics.purged.is_some_and(|id| id.index >= upto), "purged");
+                wait.metrics(|metrics| metrics.purged.is_some_and(|id| id.index >= upto.index), "purged");
             match is_purged.await {
                 Ok(_) => return Ok(()),
                 Err(_) if replica.runtime.now() >= give_up => return Err(GroupError::TimedOut),
                 Err(_) => {}
+            }
+            // openraft does not come back to a purge that it put off as a leader. It reads no entry of a purge that it has
+            // scheduled, in a later term either, so a former leader completes the purge itself.
+            let leads = self.0.with_raft_state(|state| state.server_state.is_leader()).await;
+            if is_covered && !leads.map_err(refused)? {
+                return Ok(replica.log.purge(upto)?);
             }
         }
     }
@@ -163,7 +173,7 @@ impl ChangeMembers for GroupChanges {
         // Members that took over the first snapshot have the entries behind it. They would refuse another copy of the store.
         let replaced =
             match (replica.snapshots.current().and_then(|snapshot| snapshot.last), replica.applied.index()) {
-                (Some(last), _) => self.purge(replica, last.index).await,
+                (Some(last), _) => self.purge(replica, last).await,
                 (None, Some(applied)) => {
                     replica.choose_snapshot(None);
                     self.clone().snapshot_and_purge(replica, applied).await

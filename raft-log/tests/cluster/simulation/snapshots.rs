@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_log::FlushMode;
 
-use super::world::{SEGMENT_BYTES, Simulation, at_each_step, unless_cut};
+use super::world::{SEGMENT_BYTES, Simulation, at_each_step, host, unless_cut};
 
 /// How many changes of its disk lie between two tested power cuts.
 const STEP: usize = 11;
@@ -49,4 +49,31 @@ async fn come_back(changes: u64) -> bool {
 #[test]
 fn a_replica_starts_again_whenever_it_loses_power_while_it_takes_over_a_snapshot() {
     at_each_step(STEP, 20, come_back);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_steps_down_during_a_deletion_completes_it() {
+    let mut simulation = Simulation::formed(1, FlushMode::Sync).await;
+    simulation.write(5).await;
+    converge(&simulation).await;
+    let leader = simulation.leader().await;
+    let (next, silent) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    // The purge waits for the entries that are on their way to this member.
+    simulation.network.cut(host(leader), host(silent));
+    simulation.write(70).await;
+    let log = simulation.logs.remove(&leader).unwrap();
+    let step_down = async {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        assert_eq!(log.first_position(), 0, "the purge was put off");
+        log.transfer_leader(next, Duration::from_secs(5)).await.unwrap();
+    };
+    let (dropped, ()) = tokio::join!(log.expire_before(SEGMENT_BYTES), step_down);
+    assert_eq!(dropped.unwrap(), [0]);
+
+    simulation.logs.insert(leader, log);
+    simulation.write(5).await;
+    simulation.logs[&next].transfer_leader(leader, Duration::from_secs(5)).await.unwrap();
+    simulation.network.mend(host(leader), host(silent));
+    simulation.write(5).await;
+    converge(&simulation).await;
 }

@@ -77,7 +77,7 @@ pub struct Simulation {
     pub logs: BTreeMap<u64, RaftLog>,
 }
 
-fn host(node: u64) -> IpAddr {
+pub fn host(node: u64) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, node as u8))
 }
 
