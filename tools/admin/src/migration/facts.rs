@@ -9,6 +9,7 @@ use protocol::body::{
     Body, BrokerData, ClusterInfo, ConsumerConnection, KVTable, ProducerTableInfo, SubscriptionGroupWrapper,
     TopicConfigAndMappingSerializeWrapper,
 };
+use protocol::topic::REVIVE_PREFIX;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use super::finding::{Finding, Level};
@@ -17,8 +18,6 @@ use crate::{AdminError, groups, text, topics};
 
 /// How many groups a broker is asked about at a time.
 const GROUPS_AT_ONCE: usize = 8;
-/// Where RocketMQ notes each POP; the cluster's name follows. Source: RocketMQ `PopAckConstants.REVIVE_TOPIC`.
-const REVIVE_TOPIC: &str = "rmq_sys_REVIVE_LOG_";
 
 /// What the processes of one broker name said.
 #[derive(Debug, Default)]
@@ -154,7 +153,7 @@ async fn tables(session: &Session, address: &str, cluster: &str, unanswered: &mu
     let asking = stream::iter(tables.groups.subscription_group_table.keys()).map(consumers_of);
     let consumers = asking.buffer_unordered(GROUPS_AT_ONCE).try_collect().await;
     tables.consumers = noted(unanswered, "client", "the consumers", consumers).unwrap_or_default();
-    let revive_topic = format!("{REVIVE_TOPIC}{cluster}");
+    let revive_topic = format!("{REVIVE_PREFIX}{cluster}");
     if tables.topics.topic_config_table.contains_key(&revive_topic) {
         let stats = topics::stats_at(session, address, &revive_topic).await;
         let queues =
