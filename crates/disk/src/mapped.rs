@@ -17,7 +17,7 @@ pub(crate) fn map(file: &File, len: usize, maps: &Arc<()>) -> io::Result<Bytes> 
     // range again in one case only: behind `Segments::truncate`, which a log's owner calls for a tail that was never shown to a
     // client. Slices of that tail exist in one place, the queue of bytes for another replica, from where the kernel copies them
     // to a socket; the replica's checksum refuses bytes that were mixed. A repair (`Segments::repair`) does not write into the
-    // mapped file: a repaired copy takes its name. `RealFile::release` makes the file shorter only while it has no map.
+    // mapped file: a repaired copy takes its name. A file is made shorter or reused only while it has no map.
     let map = unsafe { MmapOptions::new().len(len).map(file)? };
     Ok(Bytes::from_owner(Map { map, _counted: maps.clone() }))
 }

@@ -160,7 +160,7 @@ impl MemDisk {
         }
     }
 
-    /// Loses a range of a file: reads of it fail with EIO until it is written again as a whole.
+    /// Loses a range of a file: reads of it fail with EIO until it is written again, as a whole or in whole blocks.
     pub fn lose(&self, path: &Path, range: Range<u64>) {
         let mut inner = self.0.lock();
         if let Some(Node::File(inode)) = inner.names.get(path).copied() {

@@ -7,6 +7,8 @@ use crate::faults::Chance;
 
 /// The unit in which a write can be torn.
 const SECTOR_BYTES: u64 = 512;
+/// The unit that can be written without reading it first.
+const BLOCK_BYTES: u64 = 4096;
 
 /// A change that was made but not synced.
 #[derive(Debug, Clone)]
@@ -53,7 +55,7 @@ pub(crate) struct Inode {
     pub(crate) seen: Content,
     durable: Content,
     unsynced: Vec<Change>,
-    /// Ranges that cannot be read until they are written again as a whole.
+    /// Ranges that cannot be read until they are written again.
     lost: Vec<Range<u64>>,
     pub(crate) modified: SystemTime,
 }
@@ -74,16 +76,22 @@ impl Inode {
         !self.lost.iter().any(|lost| lost.start < range.end && range.start < lost.end)
     }
 
-    /// Whether a range can be written: a lost range is replaced as a whole or not at all.
+    /// Whether a range can be written: a lost range is replaced as a whole, or in whole blocks.
     pub(crate) fn is_writable(&self, range: &Range<u64>) -> bool {
-        let is_whole = |lost: &Range<u64>| range.start <= lost.start && lost.end <= range.end;
-        self.lost.iter().all(|lost| is_whole(lost) || lost.end <= range.start || range.end <= lost.start)
+        let splits_block = |at: u64| {
+            !at.is_multiple_of(BLOCK_BYTES) && self.lost.iter().any(|lost| lost.start < at && at < lost.end)
+        };
+        !splits_block(range.start) && !splits_block(range.end)
     }
 
     pub(crate) fn change(&mut self, change: Change, now: SystemTime) {
         if let Change::Write { position, bytes } = &change {
             let end = position + bytes.len() as u64;
-            self.lost.retain(|lost| lost.start < *position || end < lost.end);
+            let rests = self
+                .lost
+                .iter()
+                .flat_map(|lost| [lost.start..lost.end.min(*position), lost.start.max(end)..lost.end]);
+            self.lost = rests.filter(|rest| !rest.is_empty()).collect();
         }
         apply(&mut self.seen, &change);
         self.unsynced.push(change);

@@ -47,6 +47,8 @@ branches! {
     OnlineRepair,
     /// A follower truncates entries that conflict with the leader's.
     LogTruncation,
+    /// A new segment gets the file of an expired one, with its old bytes.
+    SegmentReused,
 }
 
 static COUNTS: [AtomicU64; Rare::ALL.len()] = [const { AtomicU64::new(0) }; Rare::ALL.len()];

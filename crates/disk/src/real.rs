@@ -220,6 +220,12 @@ impl RealFile {
         }
     }
 
+    /// Drops this handle's map, and returns whether that was the last one.
+    fn unmap(&self) -> bool {
+        *self.map.write() = Bytes::new();
+        Arc::strong_count(&self.maps) == 1
+    }
+
     /// Maps the file as it is now; a file that grew since is mapped again, old slices keep the old map.
     fn map_up_to(&self, end: usize) -> io::Result<Bytes> {
         let mut map = self.map.write();
@@ -351,14 +357,16 @@ impl DiskFile for RealFile {
         if metadata.nlink() > 0 {
             return Ok(Released::All);
         }
-        let mut map = self.map.write();
-        *map = Bytes::new();
-        if Arc::strong_count(&self.maps) > 1 {
+        if !self.unmap() {
             return Ok(Released::Nothing);
         }
         let left = metadata.len().saturating_sub(bytes);
         self.file.set_len(left)?;
         Ok(if left == 0 { Released::All } else { Released::Part })
+    }
+
+    fn is_reusable(&self) -> bool {
+        self.unmap() && self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 1)
     }
 }
 

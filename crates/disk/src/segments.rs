@@ -5,6 +5,7 @@
 //! (the owner of the log ensures that), any thread reads or syncs. `store` keeps the commit log in these, `raft-log` the
 //! replicated log.
 
+mod recycle;
 mod release;
 mod rewrite;
 mod salvage;
@@ -21,6 +22,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::disk::{DirectoryEntry, Disk, DiskFile, OpenHow, Space};
 use crate::error::DiskError;
+use recycle::Spares;
 use release::Dropped;
 use rewrite::{WrittenMeanwhile, remove_unfinished};
 pub(crate) use salvage::is_lost;
@@ -69,6 +71,7 @@ pub struct Segments {
     repaired_from: AtomicU64,
     /// Absent unless the room of dropped segments is released in steps.
     dropped: Mutex<Option<Dropped>>,
+    spares: Mutex<Spares>,
 }
 
 #[derive(Debug)]
@@ -83,6 +86,8 @@ struct Kept {
 struct Segment {
     path: PathBuf,
     file: OnceLock<Arc<dyn DiskFile>>,
+    /// From this byte on, a reused file still has the bytes of its former segment; `u64::MAX` in any other file.
+    old_from: AtomicU64,
 }
 
 impl Segments {
@@ -111,6 +116,7 @@ impl Segments {
         assert!(segment_bytes > 0, "a segment has at least one byte");
         disk.create_dir_all(&directory).map_err(|error| DiskError::io("create", &directory, error))?;
         let mut entries = disk.list(&directory).map_err(|error| DiskError::io("list", &directory, error))?;
+        let spares = Spares::beside(&*disk, &directory);
         remove_unfinished(&*disk, &directory, &mut entries)?;
         let found = check_entries(&directory, entries, segment_bytes)?;
         let start = found.first().map_or(0, |(start, _)| *start);
@@ -152,6 +158,7 @@ impl Segments {
             damaged: AtomicU64::new(u64::MAX),
             repaired_from: AtomicU64::new(u64::MAX),
             dropped: Mutex::default(),
+            spares: Mutex::new(spares),
         })
     }
 
@@ -229,12 +236,10 @@ impl Segments {
                 self.segment_at(position).ok_or_else(|| self.out_of_range(position, len))?
             }
         };
-        if let Some(meanwhile) = &*copying {
-            meanwhile.note(position, len);
+        if position.is_multiple_of(self.segment_bytes) {
+            self.finish_before(position, copying.as_ref())?;
         }
-        let written = segment.file(&*self.disk)?.write_vectored_at(position % self.segment_bytes, slices);
-        drop(copying);
-        written.map_err(|error| DiskError::io("write", &segment.path, error))
+        self.write_into(&segment, position, slices, copying.as_ref())
     }
 
     /// Shares `len` bytes inside one segment, without a copy on a real disk.
@@ -309,6 +314,7 @@ impl Segments {
     pub fn clear(&self) -> Result<(), DiskError> {
         // Another thread may create the first segment of an empty log meanwhile, and the log then begins there.
         let _naming = self.naming.lock();
+        self.remove_spares();
         self.truncate_held(self.start())
     }
 
@@ -343,11 +349,17 @@ impl Segments {
         if !is_empty && start != end {
             return Err(self.out_of_range(start, 0));
         }
-        let segment = Segment::named(&self.directory, start);
+        let (segment, filled) = match self.reuse_spare(start) {
+            Some(segment) => (segment, Ok(())),
+            None => {
+                self.check_room()?;
+                let segment = Segment::named(&self.directory, start);
+                let filled = segment.fill(&*self.disk, self.segment_bytes);
+                (segment, filled)
+            }
+        };
         // A new segment's name lives in its directory: without this sync a crash can lose the whole file, although its bytes
         // were synced and acknowledged.
-        self.check_room()?;
-        let filled = segment.fill(&*self.disk, self.segment_bytes);
         if let Err(error) = filled.and_then(|()| self.sync_directory()) {
             // This gives the room back, and a name that was not synced is created again later.
             let _ = self.disk.remove(&segment.path);
@@ -403,7 +415,11 @@ impl Segments {
 
 impl Segment {
     fn named(directory: &Path, start: u64) -> Self {
-        Self { path: directory.join(format!("{start:0NAME_DIGITS$}")), file: OnceLock::new() }
+        Self::at(directory.join(format!("{start:0NAME_DIGITS$}")))
+    }
+
+    fn at(path: PathBuf) -> Self {
+        Self { path, file: OnceLock::new(), old_from: AtomicU64::new(u64::MAX) }
     }
 
     fn file(&self, disk: &dyn Disk) -> Result<&Arc<dyn DiskFile>, DiskError> {

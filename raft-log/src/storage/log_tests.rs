@@ -37,14 +37,24 @@ fn open_on(
     flush: FlushMode,
     on_flushed: OnFlushed,
 ) -> Result<Log, LogError> {
+    open_sized(runtime, disk, SEGMENT_BYTES, flush, on_flushed)
+}
+
+fn open_sized(
+    runtime: Runtime,
+    disk: &MemDisk,
+    segment_bytes: u64,
+    flush: FlushMode,
+    on_flushed: OnFlushed,
+) -> Result<Log, LogError> {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let segments = Arc::new(Segments::open(shared.clone(), "/commitlog".into(), SEGMENT_BYTES)?);
+    let segments = Arc::new(Segments::open(shared.clone(), "/commitlog".into(), segment_bytes)?);
     Log::open(Opening {
         runtime,
         disk: shared,
         directory: "/raft".into(),
         segments,
-        shape: Shape { group: "g".to_owned(), node: 1, segment_bytes: SEGMENT_BYTES, prefix_end: 0 },
+        shape: Shape { group: "g".to_owned(), node: 1, segment_bytes, prefix_end: 0 },
         flush,
         flush_interval: Duration::from_secs(3600),
         on_flushed,
@@ -210,6 +220,61 @@ fn a_power_cut_at_any_change_keeps_what_was_durable_and_the_log_goes_on() {
             disk.crash();
             let again = open(&disk).unwrap();
             assert_eq!(again.last(), Some(id(9, last + 19)), "seed {seed} step {step}");
+        }
+    }
+}
+
+/// A log whose next segments get files that are full of its own first entries. Its entries have one size, so that an old header lies
+/// wherever a new one is expected.
+fn with_spare_files(disk: &MemDisk) -> (Log, u64) {
+    let log = open_sized(Runtime::system(), disk, 12 * 1024, FlushMode::Sync, Box::new(|_| {})).unwrap();
+    log.segments().keep_spares(3);
+    let mut next = 0;
+    while log.end() < 3 * 12 * 1024 {
+        append_equal(&log, next..next + 1).unwrap();
+        next += 1;
+    }
+    log.purge(id(1, next - 2)).unwrap();
+    log.save_purged().unwrap();
+    assert_eq!(log.segments().drop_before(3 * 12 * 1024).unwrap().len(), 3);
+    (log, next)
+}
+
+fn append_equal(log: &Log, indexes: Range<u64>) -> Result<(), LogError> {
+    let entries = indexes.map(|index| NewEntry { id: id(1, index), content: records(index as u8, 900) });
+    log.append(entries, &mut Nothing, |_| {})?;
+    log.flush().map(|_| ())
+}
+
+#[test]
+fn a_power_cut_never_makes_old_bytes_of_a_reused_file_part_of_the_log() {
+    for seed in 0..8 {
+        for step in 0.. {
+            let disk = MemDisk::new();
+            let (log, first) = with_spare_files(&disk);
+            disk.power_off_after(step);
+            let failed =
+                (first..first + 35).step_by(5).find(|from| append_equal(&log, *from..from + 5).is_err());
+            drop(log);
+            let Some(durable) = failed else {
+                assert_eq!(
+                    disk.list(Path::new("/commitlog.spare")).unwrap().len(),
+                    1,
+                    "two files were reused"
+                );
+                break;
+            };
+            disk.crash_with(seed);
+            let reopen =
+                || open_sized(Runtime::system(), &disk, 12 * 1024, FlushMode::Sync, Box::new(|_| {}));
+            let log = reopen().unwrap_or_else(|error| panic!("seed {seed} step {step}: {error}"));
+            let end = log.last().unwrap().index + 1;
+            assert!((durable..=durable + 5).contains(&end), "seed {seed} step {step}: {end}, not {durable}");
+            append_equal(&log, end..end + 20).unwrap();
+            drop(log);
+            disk.crash();
+            let expected: Vec<_> = (first - 1..end + 20).map(|index| id(1, index)).collect();
+            assert_eq!(ids(&reopen().unwrap()), expected, "seed {seed} step {step}");
         }
     }
 }

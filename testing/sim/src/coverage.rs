@@ -67,6 +67,7 @@ fn words_for(branch: Rare) -> &'static [&'static str] {
         (Rare::OfflineRepair, &["group", "flippedbit"]),
         (Rare::OnlineRepair, &["group", "unreadable"]),
         (Rare::LogTruncation, &["group", "leaderalone"]),
+        (Rare::SegmentReused, &["leftbehind"]),
     ];
     WORDS.iter().find(|(of, _)| *of == branch).map_or(&[], |(_, words)| words)
 }

@@ -23,8 +23,16 @@ pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, O
 
 async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
     let store = replica.store.clone();
-    let RetentionDecision { delete_before, early, .. } =
+    let RetentionDecision { delete_before, early, writable } =
         replica.runtime.blocking(move || store.decide_retention(asked)).await?;
+    let spares_max = match replica.config.get().raft.spare_segments_max {
+        _ if early > 0 || !writable => 0,
+        // An operator who asks for a deletion wants the space. The next segment would take that of one file anyway.
+        max if asked => max.min(1),
+        max => max,
+    };
+    let segments = Arc::clone(&replica.segments);
+    replica.runtime.blocking(move || segments.keep_spares(spares_max)).await;
     let Some(position) = delete_before.max(replica.log.deleted_elsewhere()) else { return Ok(0) };
     let (applier, reserve) = (Arc::clone(&replica.applier), Arc::clone(&replica.reserve));
     let start = replica.segments.start();

@@ -33,17 +33,24 @@ pub(super) struct Dropped {
 }
 
 impl Segments {
-    /// Unlinks whole segments that end at or before `position`, oldest first, and returns where they began. Their bytes stay valid
+    /// Removes whole segments that end at or before `position`, oldest first, and returns where they began. Their bytes stay valid
     /// for readers that hold them.
     pub fn drop_before(&self, position: u64) -> Result<Vec<u64>, DiskError> {
         let _naming = self.naming.lock();
         let (mut starts, mut open) = (Vec::new(), Vec::new());
-        let places = self.dropped.lock().as_ref().map_or(0, |dropped| WAITING_MAX - dropped.waiting.len());
+        let places = self
+            .dropped
+            .lock()
+            .as_ref()
+            .map_or(0, |dropped| WAITING_MAX.saturating_sub(dropped.waiting.len()));
         while let Some((start, first)) = self.take_first_before(position) {
             self.is_readable_again(start);
+            starts.push(start);
+            if self.keep_as_spare(start, &first) {
+                continue;
+            }
             let will_wait = open.len() < places && first.file(&*self.disk).is_ok();
             self.disk.remove(&first.path).map_err(|error| DiskError::io("remove", &first.path, error))?;
-            starts.push(start);
             open.extend(will_wait.then_some(first));
         }
         if starts.is_empty() {
@@ -51,11 +58,16 @@ impl Segments {
         }
         // Before this sync a power cut could bring a name back, and its file must then be whole.
         self.sync_directory()?;
+        self.release_later(open);
+        Ok(starts)
+    }
+
+    /// Has the worker release open segments that have lost their names.
+    pub(super) fn release_later(&self, segments: impl IntoIterator<Item = Arc<Segment>>) {
         if let Some(dropped) = &mut *self.dropped.lock() {
-            dropped.waiting.extend(open);
+            dropped.waiting.extend(segments);
             dropped.wake.wake();
         }
-        Ok(starts)
     }
 
     /// Starts the worker `name`. While it runs, segments that are dropped give their room back in small steps.
@@ -64,8 +76,9 @@ impl Segments {
         runtime.spawn(name, &work.wake.clone(), work)
     }
 
-    /// Gives the room of all dropped segments back at once, for a disk that needs it.
+    /// Gives the room of all dropped segments and spare files back at once, for a disk that needs it.
     pub fn release_now(&self) {
+        self.remove_spares();
         // The files are closed under the lock, so that no other caller returns before the room is there.
         if let Some(dropped) = &mut *self.dropped.lock() {
             dropped.waiting.clear();

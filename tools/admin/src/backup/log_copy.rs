@@ -70,7 +70,8 @@ impl LogCopy {
         Ok(self.start == start)
     }
 
-    /// Copies what the segment has before `end`; false if it is gone. A broker shortens a file after it has deleted it.
+    /// Copies what the segment has before `end`; false if it is gone. A broker shortens or overwrites a file
+    /// only after the file has lost its name.
     fn copy_segment(&mut self, segment: u64, end: u64) -> anyhow::Result<bool> {
         let path = self.source.join(name(segment));
         let mut file = match File::open(&path) {
@@ -94,8 +95,8 @@ impl LogCopy {
         file.seek(SeekFrom::Start(copy.len))?;
         copy.append(file.take(wanted - copy.len))?;
         self.end = segment + copy.len;
-        let is_whole = copy.len == wanted;
-        if copy.len == self.segment_bytes {
+        let is_whole = copy.len == wanted && path.try_exists()?;
+        if is_whole && copy.len == self.segment_bytes {
             self.complete.push(copy.finish(0, Some(metadata.modified()?))?);
         } else {
             self.last = Some((copy, metadata.modified()?));
