@@ -115,3 +115,24 @@ async fn an_orderly_stop_of_a_replica_under_load_leaves_no_units_in_its_checkpoi
     lanes.iter().for_each(tokio::task::JoinHandle::abort);
     trio.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_orderly_stop_with_many_queues_leaves_units_in_its_checkpoint_unless_the_version_is_1() {
+    for (held, magic) in [("1", b"TRIQEND2"), ("0", b"TRIQEND3")] {
+        let mut trio = Trio::start(&[("flushConsumeQueuesPerCheckpoint", "1"), (HOLD, held)]).await;
+        trio.hand_over_to(0).await;
+        let queues = || (0..16).flat_map(|topic| (0..4).map(move |queue| (format!("Topic{topic}"), queue)));
+        for (topic, queue) in queues() {
+            trio.client(0).send(&topic, queue, &topic, "").await;
+        }
+        trio.stop_one(0).await;
+        let ends = disk::read_whole(trio.disk(0), &trio.root(0).join("queueends")).expect("readable");
+        assert!(ends.expect("a checkpoint").starts_with(magic), "{HOLD}={held}");
+        trio.start_again(0).await;
+        trio.hand_over_to(0).await;
+        for (topic, queue) in queues() {
+            assert_eq!(trio.client(0).pull("G", &topic, queue, 0).await.bodies(), [&topic]);
+        }
+        trio.stop().await;
+    }
+}

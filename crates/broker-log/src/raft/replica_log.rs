@@ -213,10 +213,14 @@ impl BrokerLog for RaftReplica {
 
     fn close(&self) -> BoxFuture<'_, Result<(), OperationError>> {
         Box::pin(async {
+            // A group of version 1 may go back to the first release, which needs every unit in its queue's files.
+            if self.group_version() >= GroupVersion::V2 {
+                self.store.shorten_close();
+            }
             let is_released = self.reserve.release_if_short();
             self.finish_before_stop().await;
             let stopped = self.log.stop(STOP_WITHIN).await;
-            // Not earlier: the store writes its last checkpoint, which holds no units, only if no entry was applied after this save.
+            // Not earlier: the store writes its last checkpoint only if no entry was applied after this save.
             if let Err(error) = self.applier.save_whole() {
                 tracing::warn!(%error, "failed to save the tables; they can be rebuilt from the log");
             }

@@ -14,7 +14,7 @@ use crate::error::StoreError;
 
 /// "TRIQEND" and the version of the format; the log's position follows.
 const MAGIC: [u8; 8] = *b"TRIQEND2";
-/// The same with held units, whose length and bytes follow the position. A store that was closed has none.
+/// The same with held units, whose length and bytes follow the position. A complete close leaves none.
 const MAGIC_HELD: [u8; 8] = *b"TRIQEND3";
 /// The same without a position.
 const MAGIC_OLD: [u8; 8] = *b"TRIQEND1";

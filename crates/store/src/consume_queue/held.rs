@@ -50,10 +50,28 @@ impl Holding {
         turn: usize,
     ) -> Self {
         let lengths: Vec<usize> = queues.iter().map(|queue| queue.unwritten()).collect();
+        let or_in_turn = |(number, is_written): (usize, bool)| {
+            (number, is_written || (number + turn).is_multiple_of(TURNS))
+        };
+        Self::of_chosen(queues, ends, choose(&lengths, written_min).map(or_in_turn))
+    }
+
+    /// Holds the units of every queue that has fewer than `WRITTEN_TOGETHER` in memory.
+    pub(crate) fn of_all_short(queues: &[Arc<ConsumeQueue>], ends: &[QueueEnd]) -> Self {
+        let lengths = queues.iter().map(|queue| queue.unwritten()).enumerate();
+        let waiting = lengths.filter(|(_, length)| *length > 0);
+        Self::of_chosen(queues, ends, waiting.map(|(number, length)| (number, length >= WRITTEN_TOGETHER)))
+    }
+
+    /// `chosen` has, for each queue with units in memory, its place in `queues` and whether it is written out.
+    fn of_chosen(
+        queues: &[Arc<ConsumeQueue>],
+        ends: &[QueueEnd],
+        chosen: impl Iterator<Item = (usize, bool)>,
+    ) -> Self {
         let (mut holding, mut before) = (Self::default(), 0);
-        for (number, is_written) in choose(&lengths, written_min) {
+        for (number, is_written) in chosen {
             let (queue, end) = (&queues[number], &ends[number]);
-            let is_written = is_written || (number + turn).is_multiple_of(TURNS);
             let held = if is_written { None } else { queue.hold(end, number - before, &mut holding.units.0) };
             match held {
                 Some(first) => {

@@ -140,13 +140,18 @@ impl ConsumeQueue {
 
     /// Whether the files were checked since the store opened, and hold nothing that they should not.
     pub(crate) fn is_settled(&self) -> bool {
-        self.are_files_seen.load(Ordering::Acquire) && !self.has_leftovers.load(Ordering::Acquire)
+        self.are_files_seen.load(Ordering::Acquire) && !self.has_leftovers()
+    }
+
+    /// Whether the files may hold units behind the queue's end, from before a crash.
+    pub(crate) fn has_leftovers(&self) -> bool {
+        self.has_leftovers.load(Ordering::Acquire)
     }
 
     /// Blanks what was written to the files before a crash, behind the end that the queue had after it.
     pub(crate) fn blank_leftovers(&self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
-        if self.is_deleted() || !self.has_leftovers.load(Ordering::Acquire) {
+        if self.is_deleted() || !self.has_leftovers() {
             return Ok(());
         }
         let end = self.tail.read().start;

@@ -4,9 +4,11 @@
 //! Always true: a checkpoint is stored only after everything that it covers is on the disk, log first. A close, an operator's
 //! request or a test that needs one of these steps at once calls it directly; locks keep it and the background work apart.
 
+mod closing;
+
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Instant, UNIX_EPOCH};
 
 use disk::{GroupFlush, Space};
@@ -35,6 +37,23 @@ pub(crate) struct CheckpointFiles {
     pub(crate) queue_ends: QueueEndsFile,
 }
 
+/// Why a checkpoint is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CheckpointKind {
+    Running,
+    CompleteClose,
+    /// `is_blanked` says that no queue has files with leftovers of a crash.
+    ShortClose {
+        is_blanked: bool,
+    },
+}
+
+impl CheckpointKind {
+    fn is_closed(self) -> bool {
+        matches!(self, Self::CompleteClose | Self::ShortClose { is_blanked: true })
+    }
+}
+
 /// The steps of the maintenance.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
@@ -48,6 +67,7 @@ pub(crate) struct Maintenance {
     turn: AtomicUsize,
     /// Damaged queues that are being built again.
     rebuild: Mutex<Option<QueueRebuild>>,
+    is_close_short: AtomicBool,
 }
 
 impl Maintenance {
@@ -64,6 +84,7 @@ impl Maintenance {
             stored: Mutex::new(stored),
             turn: AtomicUsize::new(0),
             rebuild: Mutex::default(),
+            is_close_short: AtomicBool::new(false),
         }
     }
 
@@ -83,13 +104,10 @@ impl Maintenance {
 
     /// Makes everything that is visible durable, and notes how far that is.
     pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
-        self.store_checkpoint(&HashSet::new(), false)
-    }
-
-    /// The last checkpoint of a store that closes.
-    pub(crate) fn last_checkpoint(&self) -> Result<(), StoreError> {
-        self.state.light.seal_next();
-        self.store_checkpoint(&HashSet::new(), true)
+        if self.is_close_short() {
+            return Ok(());
+        }
+        self.store_checkpoint(&HashSet::new(), CheckpointKind::Running)
     }
 
     /// Notes that the store is open, until the last checkpoint of a close.
@@ -105,12 +123,15 @@ impl Maintenance {
 
     /// A checkpoint without the queues of these topics: their files are about to be removed, and the next start must not miss them.
     pub(crate) fn checkpoint_without(&self, topics: &HashSet<&str>) -> Result<(), StoreError> {
-        self.store_checkpoint(topics, false)
+        self.store_checkpoint(topics, CheckpointKind::Running)
     }
 
     /// A checkpoint of an earlier moment, up to which the log's owner has synced the log since.
     pub(crate) fn checkpoint_at(&self, moment: Moment) -> Result<(), StoreError> {
-        self.store_moment(&mut self.stored.lock(), moment, &HashSet::new(), false)
+        if self.is_close_short() {
+            return Ok(());
+        }
+        self.store_moment(&mut self.stored.lock(), moment, &HashSet::new(), CheckpointKind::Running)
     }
 
     /// Stores a checkpoint after `change`, unless the disk is full, and none while it runs.
@@ -121,17 +142,18 @@ impl Maintenance {
         let mut stored = self.stored.lock();
         change()?;
         let (moment, ()) = Moment::of(&self.state, || ());
-        unless_full(self.store_moment(&mut stored, moment, &HashSet::new(), false), "a checkpoint")
+        let done = self.store_moment(&mut stored, moment, &HashSet::new(), CheckpointKind::Running);
+        unless_full(done, "a checkpoint")
     }
 
-    fn store_checkpoint(&self, without: &HashSet<&str>, is_closed: bool) -> Result<(), StoreError> {
+    fn store_checkpoint(&self, without: &HashSet<&str>, kind: CheckpointKind) -> Result<(), StoreError> {
         if self.flush.is_none() && self.state.flushed() < self.state.applied() {
             // The log's owner stores a checkpoint when it has synced the log.
             return Ok(());
         }
         let mut stored = self.stored.lock();
         let (moment, ()) = Moment::of(&self.state, || ());
-        self.store_moment(&mut stored, moment, without, is_closed)
+        self.store_moment(&mut stored, moment, without, kind)
     }
 
     fn store_moment(
@@ -139,16 +161,20 @@ impl Maintenance {
         stored: &mut Checkpoint,
         moment: Moment,
         without: &HashSet<&str>,
-        is_closed: bool,
+        kind: CheckpointKind,
     ) -> Result<(), StoreError> {
         let Moment { log: LogEnd { position, last_record, timestamp }, log_start, .. } = moment;
         if !self.flush_log(position)? {
             return Ok(());
         }
         let (queues, ends) = moment.queues_without(without);
-        // A Java broker reads the files of a store that was closed, and nothing else.
-        let written_min = if is_closed { usize::MAX } else { self.state.config.checkpoint_queues };
-        let holding = Holding::of(&queues, &ends, written_min, self.turn.fetch_add(1, Ordering::Relaxed));
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let holding = match kind {
+            CheckpointKind::Running => Holding::of(&queues, &ends, self.state.config.checkpoint_queues, turn),
+            // A Java broker reads the files of a store that was closed, and nothing else.
+            CheckpointKind::CompleteClose => Holding::of(&queues, &ends, usize::MAX, turn),
+            CheckpointKind::ShortClose { .. } => Holding::of_all_short(&queues, &ends),
+        };
         let ends = EncodedEnds::new(position, &ends, &holding.units);
         let mut next = Checkpoint {
             timestamp,
@@ -161,7 +187,7 @@ impl Maintenance {
             index: stored.index,
             is_of_group: self.state.is_of_group.load(Ordering::Acquire),
             is_damaged: false,
-            is_closed,
+            is_closed: kind.is_closed(),
             has_light: self
                 .state
                 .light
@@ -169,7 +195,13 @@ impl Maintenance {
             knows_light: self.state.light.is_searched,
             set_backs: SetBacks::new(self.state.set_backs.read().before(position)),
         };
-        holding.written.iter().try_for_each(|queue| queue.write_out())?;
+        for queue in &holding.written {
+            if kind == CheckpointKind::Running && self.is_close_short() {
+                // The close waits for this checkpoint, and stores one itself.
+                return Ok(());
+            }
+            queue.write_out()?;
+        }
         // A queue can need a sync without a new message: a recovery may have removed files that the log contradicted.
         let unsynced = self.state.queues.all(|queue| queue.is_unsynced());
         if next == *stored && unsynced.is_empty() && !self.is_index_unnoted(stored) {
@@ -261,17 +293,6 @@ impl Maintenance {
             }
         }
         !some.is_empty()
-    }
-
-    /// Blanks in all files what a crash may have left behind the ends of the queues, durably: after a clean stop a Java broker
-    /// would read it.
-    pub(crate) fn settle_files(&self) -> Result<(), StoreError> {
-        while self.see_some(SEEN_TOGETHER) {}
-        let blanked = self.state.queues.all(|queue| queue.is_blanked());
-        if blanked.len() > SYNCED_SINGLY_MAX {
-            return self.sync_together(&blanked);
-        }
-        blanked.iter().try_for_each(|queue| queue.sync_blanked())
     }
 
     /// Bytes that became visible since the last checkpoint.
@@ -396,6 +417,10 @@ impl Maintenance {
     pub(crate) fn trim(&self, start: u64) -> Result<(), StoreError> {
         self.release_if_short(&self.fuller_space()?);
         for queue in self.state.queues.list().iter() {
+            if self.is_close_short() {
+                // The next start trims each queue when it checks its files.
+                return Ok(());
+            }
             queue.trim(start)?;
         }
         self.state.light.trim(start);

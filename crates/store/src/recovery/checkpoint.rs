@@ -66,7 +66,8 @@ pub(crate) struct Checkpoint {
     pub(crate) is_of_group: bool,
     /// Whether the queues have to be built again. No checkpoint says so any more; those of older versions may.
     pub(crate) is_damaged: bool,
-    /// Whether the store was closed with this checkpoint. The file `abort` says so too, but files get lost.
+    /// Whether the store was closed with this checkpoint, and no queue has leftovers of a crash. The file `abort` says the first
+    /// too, but files get lost.
     pub(crate) is_closed: bool,
     /// Whether the directory of the light queues must be there.
     pub(crate) has_light: bool,

@@ -80,10 +80,7 @@ impl MessageStore {
             writer.flush.flush()?;
         }
         self.state.release_held();
-        self.maintenance.write_out()?;
-        self.state.shown.iter().try_for_each(|shown| shown.close(&self.state.queues))?;
-        self.maintenance.settle_files()?;
-        self.maintenance.last_checkpoint()?;
+        self.maintenance.close()?;
         let (disk, root) = (&self.state.disk, &self.state.config.root);
         FlushMark::take(&**disk, root)?;
         disk.remove(&open.abort).map_err(|error| DiskError::io("remove", &open.abort, error))?;

@@ -63,7 +63,8 @@ impl MessageStore {
         let abort = config.root.join("abort");
         let file = CheckpointFile::new(disk.clone(), &config.root);
         let checkpoint = file.load()?;
-        let is_crash = disk.exists(&abort) || (checkpoint.position.is_some() && !checkpoint.is_closed);
+        let was_open = disk.exists(&abort);
+        let is_crash = was_open || (checkpoint.position.is_some() && !checkpoint.is_closed);
         if is_writer && checkpoint.is_of_group {
             return Err(StoreError::GroupLog { position: checkpoint.position.unwrap_or_default() });
         }
@@ -170,7 +171,8 @@ impl MessageStore {
             maintenance,
             writer,
             open: Mutex::new(Some(Open { workers: Vec::new(), release: None, abort, _lock: lock })),
-            is_after_crash: is_crash,
+            // A replica's short close may leave the blanking after an earlier crash to this run. It has answered every send.
+            is_after_crash: if is_writer { is_crash } else { was_open },
         };
         store.start_workers(rebuild)?;
         Ok(Arc::new(store))

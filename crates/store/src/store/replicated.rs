@@ -124,6 +124,12 @@ impl MessageStore {
         self.maintenance.checkpoint_at(moment)
     }
 
+    /// Lets the coming `close` keep the newest units of the queues in its checkpoint, if very many queues would need their files (Raft
+    /// mode). The store then writes no checkpoint before that one. Neither RocketMQ nor the first release reads such units.
+    pub fn shorten_close(&self) {
+        self.maintenance.shorten_close();
+    }
+
     /// Assigns the offsets of appended messages, for the leader (Raft mode).
     pub fn queue_offsets(&self) -> QueueOffsetAssigner {
         QueueOffsetAssigner::new(self.state.queues.clone())

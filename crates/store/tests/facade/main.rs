@@ -19,4 +19,5 @@ mod recovering;
 mod restarting;
 mod retaining;
 mod rig;
+mod short_close;
 mod simulated;

@@ -289,12 +289,12 @@ fn write_entry_of(
 }
 
 /// The log of a replica, which is not the store's own.
-fn raft_log(rig: &Rig) -> Arc<Segments> {
+pub fn raft_log(rig: &Rig) -> Arc<Segments> {
     Arc::new(Segments::open(Arc::new(rig.disk.clone()), "/raft/log".into(), 1 << 20).unwrap())
 }
 
 /// A store beside it.
-fn open_on(rig: &Rig, segments: &Arc<Segments>) -> Arc<MessageStore> {
+pub fn open_on(rig: &Rig, segments: &Arc<Segments>) -> Arc<MessageStore> {
     let mut config = rig.config.clone();
     config.root = "/raft".into();
     MessageStore::open_on(segments.clone(), config, Arc::new(rig.disk.clone()), rig.hooks()).unwrap()
@@ -349,7 +349,7 @@ fn on_a_raft_log_the_store_only_applies_and_goes_on_from_its_checkpoint() {
 }
 
 /// Applies one entry with so many messages to each of these queues. Returns the log's end.
-fn apply_entries(segments: &Segments, store: &MessageStore, queue_ids: &[u32], count: u64) -> u64 {
+pub fn apply_entries(segments: &Segments, store: &MessageStore, queue_ids: &[u32], count: u64) -> u64 {
     for queue_id in queue_ids {
         let (base, bytes) = write_entry(segments, store, store.applied(), *queue_id, count);
         store.apply(base, &bytes).unwrap();

@@ -1,0 +1,60 @@
+//! The last steps of a store that closes.
+//!
+//! A complete close leaves every unit in its queue's files, where RocketMQ and the first release look for it. A short close, which only
+//! a replica has, opens no file of a short queue: its checkpoint holds the units (docs/adr/0033). Always true: a checkpoint says
+//! "closed" only if the next start need not blank what a crash left in the files.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+
+use super::{CheckpointKind, Maintenance, SEEN_TOGETHER, SYNCED_SINGLY_MAX};
+use crate::error::StoreError;
+
+/// A close is complete if that needs the files of no more queues than so many checkpoints write: by default 4,096, in about a second.
+const COMPLETE_WITHIN_CHECKPOINTS: usize = 16;
+
+impl Maintenance {
+    /// Makes the coming close a short one, unless a complete one is quick too.
+    pub(crate) fn shorten_close(&self) {
+        let queues = self.state.queues.list();
+        let mut incomplete = queues.iter().filter(|queue| queue.unwritten() > 0 || !queue.is_settled());
+        let complete_max = self.state.config.checkpoint_queues.saturating_mul(COMPLETE_WITHIN_CHECKPOINTS);
+        if self.flush.is_none() && incomplete.nth(complete_max).is_some() {
+            self.is_close_short.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether a short close is coming. Work on the files of many queues then ends early.
+    pub(super) fn is_close_short(&self) -> bool {
+        self.is_close_short.load(Ordering::Acquire)
+    }
+
+    /// Stores the last checkpoint. The background work must have ended.
+    pub(crate) fn close(&self) -> Result<(), StoreError> {
+        let queues = &self.state.queues;
+        let kind = if self.is_close_short() {
+            CheckpointKind::ShortClose {
+                is_blanked: !queues.list().iter().any(|queue| queue.has_leftovers()),
+            }
+        } else {
+            self.write_out()?;
+            self.state.shown.iter().try_for_each(|shown| shown.close(queues))?;
+            while self.see_some(SEEN_TOGETHER) {}
+            CheckpointKind::CompleteClose
+        };
+        if kind.is_closed() {
+            self.sync_blanked()?;
+        }
+        self.state.light.seal_next();
+        self.store_checkpoint(&HashSet::new(), kind)
+    }
+
+    /// Makes durable what was blanked behind the ends of the queues after a crash: after a clean stop a Java broker would read it.
+    fn sync_blanked(&self) -> Result<(), StoreError> {
+        let blanked = self.state.queues.all(|queue| queue.is_blanked());
+        if blanked.len() > SYNCED_SINGLY_MAX {
+            return self.sync_together(&blanked);
+        }
+        blanked.iter().try_for_each(|queue| queue.sync_blanked())
+    }
+}
