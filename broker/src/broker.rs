@@ -98,7 +98,7 @@ impl Broker {
             let identity = runtime.blocking(move || Identity::new(&config, port, ha_port)).await;
             let parts = BrokerParts::open(start, identity, ports, of_test).await?;
             opened.await;
-            let tasks = Tasks::new();
+            let tasks = Tasks::on(runtime.grid());
             tls.watch(&tasks, &runtime);
             housekeeping::start(&tasks, &parts);
             Arc::clone(&parts.log).start(&tasks)?;

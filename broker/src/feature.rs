@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use runtime::Activity;
 use store::{Arrival, LightArrival, MessageStore};
 
 use crate::consumer_offset::QueueOffsets;
@@ -18,6 +19,16 @@ pub(crate) type Features = Arc<[Arc<dyn Feature>]>;
 
 /// Receives a message that became visible, on the thread that makes it visible.
 pub(crate) type OnArrival = Box<dyn Fn(&Arrival<'_>) + Send + Sync>;
+
+/// Notes each message of this topic for the service that reads it.
+pub(crate) fn note_arrivals(topic: &'static str, activity: &Activity) -> OnArrival {
+    let activity = activity.clone();
+    Box::new(move |arrival| {
+        if &**arrival.queue.topic() == topic {
+            activity.note();
+        }
+    })
+}
 
 /// A feature of the broker. By default it has nothing and does nothing.
 ///

@@ -13,7 +13,7 @@ use disk::{Disk, RealDisk};
 use net::Network;
 use protocol::body::HARuntimeInfo;
 use raft_log::RaftLog;
-use runtime::{Pool, PoolLimits, Runtime};
+use runtime::{Activity, Pool, PoolLimits, Runtime};
 use store::{Hooks, MessageStore, StoreError};
 
 use crate::auth::{AccountFiles, AuthFeature, AuthGuard, GuardParts, PolicyTable, UserTable};
@@ -107,6 +107,8 @@ pub struct BrokerParts {
     pub offsets: Arc<OffsetTable>,
     /// The progress of delayed messages.
     pub delays: Arc<DelayProgress>,
+    /// Wakes the service that delivers them.
+    pub(crate) delay_activity: Activity,
     /// The state of transactions.
     pub transaction_table: Arc<TransactionTable>,
     /// Ends transactions.
@@ -193,7 +195,7 @@ impl BrokerParts {
         let topics = Arc::new(TopicTable::with_mappings(topics_max, mapping_file.read()?));
         let groups = Arc::new(GroupTable::new(groups_max));
         let offsets = Arc::new(OffsetTable::new(OFFSETS_MAX));
-        let delays = Arc::new(DelayProgress::default());
+        let (delays, delay_activity) = (Arc::new(DelayProgress::default()), Activity::default());
         let addresses = Arc::new(ReplicaAddresses::default());
         let version = Arc::new(VersionTable::default());
         let locks = Arc::new(OrderLocks::new(LOCKS_MAX));
@@ -228,7 +230,7 @@ impl BrokerParts {
             Arc::clone(&repeated_sends) as _,
             Arc::clone(&pop) as _,
             Arc::clone(&lite) as _,
-            Arc::new(DelayFeature { progress: Arc::clone(&delays) }),
+            Arc::new(DelayFeature { progress: Arc::clone(&delays), activity: delay_activity.clone() }),
             Arc::clone(&timer) as _,
             Arc::clone(&tiered) as _,
             Arc::new(TransactionFeature {
@@ -352,7 +354,8 @@ impl BrokerParts {
             groups,
             offsets,
             delays,
-            timers: Arc::default(),
+            delay_activity,
+            timers: Arc::clone(&timer.progress),
             store,
             log,
             locks,

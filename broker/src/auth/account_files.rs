@@ -68,7 +68,7 @@ impl AccountFiles {
                 tokio::select! {
                     biased;
                     () = shutdown.requested() => return,
-                    () = tokio::time::sleep(PERIOD) => {}
+                    () = there.runtime.grid().sleep(PERIOD) => {}
                 }
                 let looking = Arc::clone(&there);
                 if let Err(error) = there.runtime.blocking(move || looking.look()).await {

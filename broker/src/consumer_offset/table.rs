@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use runtime::Activity;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::light::{BEFORE_LIGHT_GROUP, is_deleted_with};
@@ -125,6 +126,8 @@ pub struct OffsetTable {
     readers: Mutex<Readers>,
     /// The queues with noted offsets, in the order of their notes.
     noted: Mutex<VecDeque<QueueName>>,
+    /// Notes for the log to collect, here or in a feature.
+    pub(crate) activity: Activity,
     /// On a slave: the offsets that consumers committed here, until the master has them.
     at_slave: Mutex<BTreeMap<QueueName, SlaveCommit>>,
     /// The groups and topics with such commits since this broker became a slave. Its master may have refused them.
@@ -146,6 +149,7 @@ impl OffsetTable {
             losses: Losses::default(),
             readers: Mutex::default(),
             noted: Mutex::default(),
+            activity: Activity::default(),
             at_slave: Mutex::default(),
             ever_at_slave: Mutex::default(),
         }
@@ -179,6 +183,7 @@ impl OffsetTable {
         };
         if is_first && let Some(name) = self.name(group, topic, queue) {
             self.noted.lock().push_back(name);
+            self.activity.note();
         }
     }
 
@@ -203,6 +208,7 @@ impl OffsetTable {
             let mut since = self.noted.lock();
             noted.append(&mut since);
             *since = noted;
+            self.activity.note();
         }
         let commit = |(group, topic, queue): QueueName| {
             let offset = self.with_place(&group, &topic, queue, QueueOffset::take_note)?;
@@ -477,6 +483,7 @@ impl Table for OffsetTable {
         });
         let again: Vec<QueueName> = again.collect();
         self.noted.lock().extend(again);
+        self.activity.note();
     }
 
     fn file(&self) -> Option<&dyn TableFile> {

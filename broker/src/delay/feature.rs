@@ -4,21 +4,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::topic;
+use runtime::Activity;
 
 use super::progress::{DelayProgress, Delivered};
 use crate::config::DelayLevels;
-use crate::feature::Feature;
+use crate::feature::{Feature, OnArrival, note_arrivals};
 use crate::state::{Change, Table};
 
 /// The state of the delay levels.
 #[derive(Debug)]
 pub(crate) struct DelayFeature {
     pub(crate) progress: Arc<DelayProgress>,
+    /// Wakes the service.
+    pub(crate) activity: Activity,
 }
 
 impl Feature for DelayFeature {
     fn tables(&self) -> Vec<Arc<dyn Table>> {
         vec![Arc::clone(&self.progress) as _]
+    }
+
+    fn on_arrival(&self) -> Option<OnArrival> {
+        Some(note_arrivals(topic::SCHEDULE, &self.activity))
     }
 
     /// The service does the same when it begins, but a message that arrives before would count as delivered.

@@ -12,20 +12,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use protocol::message::MessageView;
 use protocol::topic;
-use runtime::{Next, Wake, Work};
+use runtime::{Activity, Next, Wake, Work};
 use store::{GetStatus, ReadRequest, ReadResult};
 
 use super::deliver::{Batch, Delayed, Delivered as Outcome};
 use super::progress::{DelayProgress, Delivered};
 use crate::catch_up::DueWork;
 use crate::config::{DelayLevels, LiveConfig};
-use crate::delivery::{DeliveryService, Ending};
+use crate::delivery::{DeliveryService, Ending, UNUSED_PERIOD, WAITING_PERIOD, is_held};
 use crate::error::BrokerError;
 use crate::message::MessageWriter;
 use crate::request::signed;
 use crate::topic::TopicTable;
 
-/// How often the levels are checked. Source: RocketMQ `ScheduleMessageService.DELAY_FOR_A_WHILE`.
+/// How often the levels are checked while messages arrive. Source: RocketMQ `ScheduleMessageService.DELAY_FOR_A_WHILE`.
 const TICK: Duration = Duration::from_millis(100);
 /// The most messages of one batch.
 const BATCH: usize = 32;
@@ -46,13 +46,16 @@ pub(crate) struct DelayParts {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) progress: Arc<DelayProgress>,
     pub(crate) config: Arc<LiveConfig>,
+    /// New messages, and changes of the leadership.
+    pub(crate) activity: Activity,
 }
 
 /// Starts the service.
 pub(crate) fn start(parts: DelayParts) -> Result<DeliveryService, BrokerError> {
-    let (runtime, wake, ending) = (parts.writer.runtime.clone(), Wake::default(), Ending::default());
+    let (runtime, wake, ending) =
+        (parts.writer.runtime.clone(), parts.activity.wake().clone(), Ending::default());
     let now = runtime.now();
-    let level = |level| Level { level, next: None, batch: None, look_at: now };
+    let level = |level| Level { level, next: None, batch: None, look_at: now, rests_until: None };
     let levels = Levels {
         levels: (1..=parts.writer.delay_levels.max()).map(level).collect(),
         parts,
@@ -74,6 +77,8 @@ struct Level {
     batch: Option<Batch>,
     /// The level is not checked before this time, unless a batch ends. This is no wall clock, which may be set back.
     look_at: Instant,
+    /// Set when the last check found nothing due: without a new message, the next one is needed at this time.
+    rests_until: Option<Instant>,
 }
 
 struct Levels {
@@ -89,19 +94,21 @@ struct Levels {
 impl Work for Levels {
     fn step(&mut self, now: Instant) -> Next {
         let is_stopping = self.ending.is_near();
+        let is_active = self.parts.activity.is_recent(now);
         if !self.parts.writer.log.is_leader() {
             for level in &mut self.levels {
                 (level.next, level.batch, level.look_at) = (None, None, now);
             }
             self.advanced.clear();
-            return if is_stopping { self.ending.end() } else { Next::At(now + TICK) };
+            let pause = if is_active || is_held(&*self.parts.writer.log) { TICK } else { UNUSED_PERIOD };
+            return if is_stopping { self.ending.end() } else { Next::At(now + pause) };
         }
         let now_ms = self.parts.writer.runtime.unix_ms();
         let mut levels = std::mem::take(&mut self.levels);
         for level in &mut levels {
             self.end_batch(level, now);
             if level.batch.is_none() && level.look_at <= now && !is_stopping {
-                level.look_at = now + self.serve(level, now_ms);
+                level.look_at = now + self.serve(level, now, now_ms);
             }
         }
         self.levels = levels;
@@ -114,6 +121,9 @@ impl Work for Levels {
         // A level with a current batch is woken when that ends. During a stop no level begins another one.
         let waiting = self.levels.iter().filter(|level| level.batch.is_none() && !is_stopping);
         let next = waiting.map(|level| level.look_at).min().unwrap_or(now + TICK).min(now + TICK);
+        // `None` is less than any time, so one level that does not rest keeps all awake.
+        let rest = self.levels.iter().map(|level| level.rests_until).min().flatten();
+        let next = rest.filter(|_| !is_active && !is_stopping).unwrap_or(next);
         Next::At(if self.advanced.is_empty() { next } else { next.min(self.progress_due) })
     }
 }
@@ -121,6 +131,7 @@ impl Work for Levels {
 impl DueWork for Levels {
     /// A level that pauses after a failure keeps its pause.
     fn look_again(&mut self, now: Instant) {
+        self.parts.activity.note();
         self.levels
             .iter_mut()
             .filter(|level| level.look_at <= now + TICK)
@@ -162,8 +173,9 @@ impl Levels {
     }
 
     /// Begins to deliver the due messages of one level; returns the time until the next check.
-    fn serve(&mut self, level: &mut Level, now_ms: i64) -> Duration {
-        match self.deliver(level, now_ms) {
+    fn serve(&mut self, level: &mut Level, now: Instant, now_ms: i64) -> Duration {
+        level.rests_until = None;
+        match self.deliver(level, now, now_ms) {
             Ok(pause) => pause,
             Err(error) => {
                 tracing::warn!(level = level.level, %error, "failed to read delayed messages; will retry");
@@ -172,7 +184,7 @@ impl Levels {
         }
     }
 
-    fn deliver(&mut self, level: &mut Level, now_ms: i64) -> Result<Duration, BrokerError> {
+    fn deliver(&mut self, level: &mut Level, now: Instant, now_ms: i64) -> Result<Duration, BrokerError> {
         let store = Arc::clone(&self.parts.writer.store);
         let queue = DelayLevels::queue(level.level);
         let (min, max) = (store.min_offset(topic::SCHEDULE, queue), store.max_offset(topic::SCHEDULE, queue));
@@ -190,6 +202,7 @@ impl Levels {
             None => self.begin(level, min, max),
         };
         if from >= max {
+            level.rests_until = Some(now + UNUSED_PERIOD);
             return Ok(TICK);
         }
         let is_long = self.is_long(level.level);
@@ -201,8 +214,9 @@ impl Levels {
                     self.advance(level, read.next_begin_offset);
                     return Ok(Duration::ZERO);
                 }
-                let wait = u64::try_from(next_due.saturating_sub(now_ms)).unwrap_or(0);
-                return Ok(Duration::from_millis(wait).min(TICK));
+                let wait = Duration::from_millis(u64::try_from(next_due.saturating_sub(now_ms)).unwrap_or(0));
+                level.rests_until = Some(now + wait.min(WAITING_PERIOD));
+                return Ok(wait.min(TICK));
             }
             match self.delayed(level.level, &read.slices, now_ms, is_long) {
                 Ok(messages) => {

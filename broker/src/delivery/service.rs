@@ -11,9 +11,20 @@ use tokio::sync::oneshot;
 use crate::catch_up::{CatchUp, DueWork};
 use crate::error::BrokerError;
 use crate::feature::Service;
+use crate::log::{BrokerLog, Leadership};
 
 /// How long a stop waits for the messages that are being appended.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
+
+/// The longest rest of a service for which messages wait: the wall clock or the configuration may change.
+pub(crate) const WAITING_PERIOD: Duration = Duration::from_secs(1);
+/// The rest of a service for which no message waits. A new message in its queue wakes it, and so does a change of the leadership.
+pub(crate) const UNUSED_PERIOD: Duration = Duration::from_secs(10);
+
+/// Whether a broker that does not serve as the leader is only on hold. The end of a hold wakes no service.
+pub(crate) fn is_held(log: &dyn BrokerLog) -> bool {
+    matches!(*log.leadership().borrow(), Leadership::Leads { .. })
+}
 
 /// Passes the request to end to the work, and its end to the caller that waits.
 #[derive(Debug, Clone, Default)]

@@ -4,10 +4,11 @@ use std::borrow::Borrow;
 use std::cell::OnceCell;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst, fence};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use runtime::Activity;
 use store::Arrival;
 
 use super::table::{HeldId, HeldTable};
@@ -21,16 +22,29 @@ pub(crate) struct HeldRequests<K, T> {
     count: AtomicUsize,
     /// Set when the broker stops: no request waits from then on.
     is_closed: AtomicBool,
+    /// Gets a note when a request has the earliest deadline.
+    activity: Activity,
 }
 
 impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
     /// An empty table for at most `limit` requests.
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize, activity: Activity) -> Self {
         Self {
             table: Mutex::new(HeldTable::new(limit)),
             count: AtomicUsize::new(0),
             is_closed: AtomicBool::new(false),
+            activity,
         }
+    }
+
+    /// What wakes the task that ends waits.
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.activity
+    }
+
+    /// The time until the earliest deadline; `None` while no request waits.
+    pub(crate) fn due_in(&self, now: Instant) -> Option<Duration> {
+        self.table.lock().next_deadline().map(|until| until.saturating_duration_since(now))
     }
 
     /// The number of waiting requests.
@@ -46,7 +60,11 @@ impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
         }
         let id = table.hold(topic, key, until, request)?;
         self.count.store(table.len(), SeqCst);
+        let is_earliest = table.next_deadline() == Some(until);
         drop(table);
+        if is_earliest {
+            self.activity.note();
+        }
         // Pairs with the fence in `LongPolling::arrived`: either that sees this request, or this request's owner, who looks for
         // messages once more, sees the new one.
         fence(SeqCst);

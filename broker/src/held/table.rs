@@ -53,6 +53,11 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         self.deadlines.len()
     }
 
+    /// The earliest deadline.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.deadlines.first_key_value().map(|((until, _), _)| *until)
+    }
+
     /// The number of requests with this key for which `matches` is true.
     pub(crate) fn count<Q>(&self, topic: &str, key: &Q, matches: impl Fn(&T) -> bool) -> usize
     where

@@ -34,6 +34,6 @@ async fn keep_announced(parts: &BrokerParts, forwarder: &Forwarder) {
                 tracing::debug!(code = answer.code, "announced this replica's client address to the leader");
             }
         }
-        tokio::time::sleep(PERIOD).await;
+        parts.runtime.grid().sleep(PERIOD).await;
     }
 }

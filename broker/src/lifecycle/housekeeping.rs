@@ -9,7 +9,7 @@ use crate::admin::{sample_machine, sample_queues};
 use crate::parts::BrokerParts;
 use crate::stats::{Counts, Span, Totals, disk_watch};
 
-/// How often noted consumer offsets are proposed.
+/// How often noted consumer offsets are proposed. While there are none, the log asks for them once a second.
 const NOTED_PERIOD: Duration = Duration::from_millis(200);
 /// How often to look for silent clients. Source: RocketMQ `ClientHousekeepingService`.
 const SILENT_CLIENTS_PERIOD: Duration = Duration::from_secs(10);
@@ -21,7 +21,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
         let parts = Arc::clone(parts);
         tasks.every(name, period, move || work(&parts));
     };
-    every("noted offsets", NOTED_PERIOD, |parts| parts.log.gather());
+    tasks.until_stopped("noted offsets", keep_gathering(Arc::clone(parts)));
     every("silent clients", SILENT_CLIENTS_PERIOD, |parts| parts.clients.expire());
     every("relayed clients", SILENT_CLIENTS_PERIOD, |parts| {
         parts.relayed_clients.expire(parts.log.is_leader())
@@ -44,10 +44,18 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     }
 }
 
+async fn keep_gathering(parts: Arc<BrokerParts>) {
+    loop {
+        let rest_until = parts.runtime.grid().after(parts.runtime.now(), SECOND);
+        parts.offsets.activity.pause(NOTED_PERIOD, rest_until).await;
+        parts.log.gather();
+    }
+}
+
 /// Takes the snapshots of the statistics. With many topics that takes too long for a network thread.
 async fn keep_sampling(parts: Arc<BrokerParts>, span: Span) {
     loop {
-        tokio::time::sleep(span.period()).await;
+        parts.runtime.grid().sleep(span.period()).await;
         let sampled = Arc::clone(&parts);
         let sample = move || {
             sampled.stats.sample(span, sampled.runtime.unix_ms());

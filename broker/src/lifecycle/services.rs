@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use daemon::Tasks;
+use runtime::Activity;
 
 use crate::admin;
 use crate::delay::{self, DelayParts};
@@ -19,6 +20,8 @@ pub(crate) fn start(
     tasks: &Tasks,
     forwarder: &Arc<Forwarder>,
 ) -> Result<Vec<Box<dyn Service>>, BrokerError> {
+    // Before the services begin, so that they miss no change.
+    let mut leadership = parts.log.leadership();
     parts.long_polling.start(tasks, &parts.runtime);
     parts.repeated_sends.start(tasks, Arc::clone(&parts.topics), Arc::clone(&parts.store));
     parts.pop.start(tasks);
@@ -27,6 +30,7 @@ pub(crate) fn start(
         topics: Arc::clone(&parts.topics),
         progress: Arc::clone(&parts.delays),
         config: Arc::clone(&parts.config),
+        activity: parts.delay_activity.clone(),
     })?;
     let timers = timer::start(TimerParts {
         writer: Arc::clone(&parts.writer),
@@ -44,6 +48,13 @@ pub(crate) fn start(
         config: Arc::clone(&parts.config),
         resumed: Arc::clone(&parts.resumed_transactions),
     })?;
+    let activities = [&parts.delay_activity, &parts.timers.activity, &parts.transaction_table.activity]
+        .map(Activity::clone);
+    tasks.until_stopped("leadership of services", async move {
+        while leadership.changed().await.is_ok() {
+            activities.iter().for_each(Activity::note);
+        }
+    });
     admin::follow_shared_config(parts, tasks);
     parts.accounts.iter().for_each(|accounts| accounts.watch(tasks));
     Ok(vec![Box::new(delays), Box::new(timers), Box::new(transaction_checks)])

@@ -5,12 +5,12 @@
 
 use std::sync::atomic::{Ordering::SeqCst, fence};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use daemon::Tasks;
 use parking_lot::Mutex;
 use remoting::write_batching;
-use runtime::Runtime;
+use runtime::{Activity, Runtime};
 use store::{Arrival, ArrivalListener, LightArrival};
 
 use super::pull::{Pull, Puller};
@@ -33,7 +33,11 @@ pub(crate) struct LongPolling {
 impl LongPolling {
     /// An empty table for at most `limit` pulls.
     pub(crate) fn new(limit: usize) -> Self {
-        Self { held: HeldRequests::new(limit), woken: Mutex::default(), puller: OnceLock::new() }
+        Self {
+            held: HeldRequests::new(limit, Activity::default()),
+            woken: Mutex::default(),
+            puller: OnceLock::new(),
+        }
     }
 
     /// Sets the `Puller` that runs woken pulls. The store is opened before the `Puller` exists, so this comes later.
@@ -44,7 +48,14 @@ impl LongPolling {
 
     /// Starts the tasks that expire waiting pulls.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks, runtime: &Runtime) {
-        held::look_after(self, "pulls", (tasks, runtime), Self::expire, Self::discard_closed);
+        held::look_after(
+            self,
+            "pulls",
+            (tasks, runtime),
+            self.held.activity(),
+            Self::expire,
+            Self::discard_closed,
+        );
     }
 
     /// The number of waiting pulls.
@@ -63,9 +74,10 @@ impl LongPolling {
         self.held.take(topic, &queue, id)
     }
 
-    /// Runs the pulls whose deadline has passed.
-    fn expire(&self, now: Instant) {
+    /// Runs the pulls whose deadline has passed. Returns the time until the next deadline.
+    fn expire(&self, now: Instant) -> Option<Duration> {
         self.run(self.held.change(|held| held.take_due(now)));
+        self.held.due_in(now)
     }
 
     /// Drops the pulls of closed connections.

@@ -17,7 +17,7 @@ use crate::topic::TopicTable;
 /// How often unanswered messages are forgotten whose clients no longer repeat them.
 const EXPIRE_PERIOD: Duration = Duration::from_secs(1);
 /// How often the keys in memory follow the topics and the time.
-const CACHE_PERIOD: Duration = Duration::from_millis(500);
+const CACHE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Finds the messages that the last leader may not have answered, and keeps the keys of dedup windows at hand.
 #[derive(Debug)]
@@ -79,6 +79,6 @@ async fn cache_keys(topics: Arc<TopicTable>, store: Arc<MessageStore>, runtime: 
             }
             has_failed = cached.is_err();
         }
-        tokio::time::sleep(CACHE_PERIOD).await;
+        runtime.grid().sleep(CACHE_PERIOD).await;
     }
 }

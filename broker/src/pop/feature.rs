@@ -41,9 +41,10 @@ pub(crate) struct PopFeature {
 impl PopFeature {
     /// An empty state, in which at most `waiting_max` pops wait. It notes the consumer offsets of its groups in `offsets`.
     pub(crate) fn new(offsets: &Arc<OffsetTable>, waiting_max: usize, runtime: &Runtime) -> Self {
+        let table = Arc::new(PopTable::new(offsets));
         Self {
-            table: Arc::new(PopTable::new(offsets)),
-            waiting: Arc::new(Waiting::new(waiting_max)),
+            waiting: Arc::new(Waiting::new(waiting_max, table.alarms.activity.clone())),
+            table,
             leases: Arc::default(),
             modes: Arc::default(),
             redeliveries: Arc::default(),
@@ -53,8 +54,8 @@ impl PopFeature {
 
     /// Starts the tasks that expire waiting pops and leases.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        let on = (tasks, &self.runtime);
-        held::look_after(&self.waiting, "pops", on, Waiting::expire, Waiting::discard_closed);
+        let (on, activity) = ((tasks, &self.runtime), &self.table.alarms.activity);
+        held::look_after(&self.waiting, "pops", on, activity, Waiting::expire, Waiting::discard_closed);
         let (leases, runtime) = (Arc::clone(&self.leases), self.runtime.clone());
         tasks.every("leases of push consumers", LEASES_PERIOD, move || leases.expire(runtime.now()));
     }

@@ -3,6 +3,7 @@
 //! A message that is not acknowledged in time is delivered again from where it is stored. So there are no retry topics, and
 //! nothing is written for a message that is acknowledged quickly (docs/adr/0020).
 
+mod alarms;
 mod answer;
 mod assignment;
 mod batch_ack;

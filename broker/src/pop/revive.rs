@@ -75,7 +75,7 @@ pub(crate) fn start_reviving(
         loop {
             let pause =
                 if reviver.writer.log.is_leader() { reviver.round(&mut failing).await } else { BUSY_PAUSE };
-            tokio::time::sleep(pause).await;
+            reviver.writer.runtime.grid().sleep(pause).await;
         }
     });
 }

@@ -9,15 +9,16 @@
 //! Locks are taken in this order: queues by name, one queue, the log's state.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use disk::{Bug, planted};
 use parking_lot::{Mutex, RwLock};
 use protocol::RequestCode;
 
+use super::alarms::Alarms;
 use super::persisted::{News, Persisted, PersistedQueues, QueueName, TABLE};
 use super::progress::PopProgress;
 use super::queue::{Consumption, PopQueue, QueueState};
@@ -74,9 +75,7 @@ pub(crate) struct PopTable {
     noted: Mutex<Vec<Arc<PopQueue>>>,
     /// Queues with changes that the log may still need.
     watched: Mutex<Vec<Arc<PopQueue>>>,
-    /// Queues in which a message becomes visible, by that time.
-    alarms: Mutex<BTreeMap<(i64, u64), Weak<PopQueue>>>,
-    next_alarm: AtomicU64,
+    pub(super) alarms: Alarms,
     logged_ms: AtomicI64,
     swept_ms: AtomicI64,
     changes: AtomicU64,
@@ -97,8 +96,7 @@ impl PopTable {
             kept: Mutex::default(),
             noted: Mutex::default(),
             watched: Mutex::default(),
-            alarms: Mutex::default(),
-            next_alarm: AtomicU64::new(0),
+            alarms: Alarms::default(),
             logged_ms: AtomicI64::new(0),
             swept_ms: AtomicI64::new(0),
             changes: AtomicU64::new(0),
@@ -215,6 +213,7 @@ impl PopTable {
         }
         if !std::mem::replace(&mut state.is_noted, true) {
             self.noted.lock().push(Arc::clone(queue));
+            self.offsets.activity.note();
         }
     }
 
@@ -222,20 +221,13 @@ impl PopTable {
     fn wake_at(&self, queue: &Arc<PopQueue>, state: &mut QueueState, due_ms: i64) {
         if due_ms < state.alarm_ms {
             state.alarm_ms = due_ms;
-            let number = self.next_alarm.fetch_add(1, Relaxed);
-            self.alarms.lock().insert((due_ms, number), Arc::downgrade(queue));
+            self.alarms.set(queue, due_ms);
         }
     }
 
     /// Takes the queues in which a message may have become visible.
     pub(super) fn take_due(&self, now_ms: i64) -> Vec<Arc<PopQueue>> {
-        let mut due: Vec<Arc<PopQueue>> = Vec::new();
-        {
-            let mut alarms = self.alarms.lock();
-            while let Some(first) = alarms.first_entry().filter(|first| first.key().0 <= now_ms) {
-                due.extend(first.remove().upgrade());
-            }
-        }
+        let mut due = self.alarms.take_due(now_ms);
         due.retain(|queue| {
             let mut state = queue.lock();
             state.alarm_ms = i64::MAX;
@@ -269,6 +261,9 @@ impl PopTable {
                     watched.push(Arc::clone(&queue));
                 }
             }
+        }
+        if !watched.is_empty() {
+            self.offsets.activity.note();
         }
         let is_stopping = self.is_transferring.swap(false, Relaxed) || self.is_stopping.load(Relaxed);
         if now_ms.abs_diff(self.logged_ms.load(Relaxed)) < LOG_EVERY_MS.unsigned_abs() && !is_stopping {
@@ -357,7 +352,7 @@ impl PopTable {
     pub(crate) fn leadership_changes(&self) {
         self.noted.lock().clear();
         self.watched.lock().clear();
-        self.alarms.lock().clear();
+        self.alarms.clear();
         self.remove(|_| true);
     }
 

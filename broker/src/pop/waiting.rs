@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use runtime::Activity;
 use store::{Arrival, LightArrival};
 
 use super::popper::{Pop, Popper};
@@ -21,8 +22,8 @@ pub(crate) struct Waiting {
 
 impl Waiting {
     /// An empty table for at most `limit` pops.
-    pub(crate) fn new(limit: usize) -> Self {
-        Self { held: HeldRequests::new(limit), wakes: AtomicU64::new(0), popper: OnceLock::new() }
+    pub(crate) fn new(limit: usize, activity: Activity) -> Self {
+        Self { held: HeldRequests::new(limit, activity), wakes: AtomicU64::new(0), popper: OnceLock::new() }
     }
 
     /// Sets the `Popper` that runs woken pops. The store is opened before the `Popper` exists, so this comes later.
@@ -118,16 +119,19 @@ impl Waiting {
         }
     }
 
-    /// Runs the pops whose deadline has passed, and one waiting pop for each message that became visible again.
-    pub(crate) fn expire(&self, now: Instant) {
+    /// Runs the pops whose deadline has passed, and one waiting pop for each message that became visible again. Returns the time
+    /// until more is due.
+    pub(crate) fn expire(&self, now: Instant) -> Option<Duration> {
         if self.held.len() == 0 {
-            return;
+            return None;
         }
-        let Some(popper) = self.popper.get().and_then(Weak::upgrade) else { return };
-        for queue in popper.parts.table.take_due(popper.parts.runtime.unix_ms()) {
+        let popper = self.popper.get()?.upgrade()?;
+        let (table, now_ms) = (&popper.parts.table, popper.parts.runtime.unix_ms());
+        for queue in table.take_due(now_ms) {
             self.wake(&queue.name.topic, &queue.name.group, queue.name.queue);
         }
         self.run(self.held.change(|held| held.take_due(now)));
+        self.held.due_in(now).into_iter().chain(table.alarms.due_in(now_ms)).min()
     }
 
     /// Runs all pops: this broker no longer leads, or begins to.

@@ -13,7 +13,7 @@ use protocol::{RemotingCommand, RequestCode};
 use super::forward::Forwarder;
 use crate::log::Leadership;
 
-/// How often this replica checks its log, and asks.
+/// How often this replica asks while its log is held up.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How long a replica may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_millis(300);
@@ -56,13 +56,15 @@ impl Forwarder {
 
     /// While this replica's log is held up, asks the others who leads. Runs as long as the broker does.
     pub(super) async fn look_for_leader_while_held_up(self: Arc<Self>) {
+        let Some(replica) = self.log.replica() else { return std::future::pending().await };
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            replica.until_held_up().await;
             for address in self.log.others_while_held_up() {
                 if let Some(term) = self.term_of_leader_at(&address).await {
                     self.log.learn_leader(term, &address);
                 }
             }
+            tokio::time::sleep(INTERVAL).await;
         }
     }
 

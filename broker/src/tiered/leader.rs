@@ -65,7 +65,7 @@ impl Leader {
     }
 
     pub(super) async fn run(mut self) {
-        let mut pause = TICK;
+        let (mut pause, mut seen) = (TICK, None);
         loop {
             let stepped = if self.is_in_charge() { self.step(pause > TICK).await } else { Ok(false) };
             if !self.is_in_charge() {
@@ -74,8 +74,10 @@ impl Leader {
             let error = stepped.as_ref().err().filter(|_| self.is_in_charge());
             self.service.note_failure(error.or_else(|| self.outcome.as_ref()?.as_ref().err()));
             pause = if error.is_some() { PAUSE_MAX.min(2 * pause) } else { TICK };
-            if !matches!(stepped, Ok(true)) {
+            if pause > TICK {
                 sleep(pause).await;
+            } else if !matches!(stepped, Ok(true)) {
+                self.service.pause(&mut seen).await;
             }
         }
     }

@@ -19,8 +19,10 @@ use crate::request::{Access, Answer, OtherReplicas, Request, Row, Run, success};
 use crate::state::{Table, TableFile};
 use crate::topic::TopicTable;
 
-/// How often the loops look for work.
+/// How often the loops look for work while the log or the catalog changes.
 pub(super) const TICK: Duration = Duration::from_millis(100);
+/// The same while neither does.
+const IDLE_TICK: Duration = Duration::from_secs(1);
 /// The same while no bucket is configured.
 const UNCONFIGURED_TICK: Duration = Duration::from_secs(10);
 /// The pause after the local copies of indexes could not be made.
@@ -49,11 +51,11 @@ impl TieredService {
         let service = Arc::new(Self { parts, running: Mutex::default() });
         let there = Arc::clone(&service);
         let Some((_, threads)) = service.reader().bucket() else {
-            tasks.until_stopped("catalog of objects", there.follow(UNCONFIGURED_TICK));
+            tasks.until_stopped("catalog of objects", there.follow());
             return service;
         };
         tasks.until_stopped("uploads", threads.run(Leader::new(Arc::clone(&service)).run()));
-        tasks.until_stopped("catalog of objects", threads.run(Arc::clone(&service).follow(TICK)));
+        tasks.until_stopped("catalog of objects", threads.run(Arc::clone(&service).follow()));
         tasks.until_stopped("indexes of objects", threads.run(Arc::clone(&service).copy_indexes()));
         tasks.spawn("upload for the leader", |shutdown| async move {
             shutdown.requested().await;
@@ -98,9 +100,21 @@ impl TieredService {
         }
     }
 
+    /// The pause of a loop. `seen` has the state of the log and the catalog at its previous pause.
+    pub(super) async fn pause(&self, seen: &mut Option<(u64, u64)>) {
+        let TieredParts { feature, store, .. } = &self.parts;
+        let has_changed = seen.replace((store.applied(), feature.table.changes())) != *seen;
+        let tick = match self.reader().bucket() {
+            None => UNCONFIGURED_TICK,
+            Some(_) if has_changed => TICK,
+            Some(_) => IDLE_TICK,
+        };
+        feature.runtime.grid().sleep(tick).await;
+    }
+
     /// On every broker: saves each new catalog, notes for how long a segment waits, and frees unused memory.
-    async fn follow(self: Arc<Self>, tick: Duration) {
-        let (TieredParts { feature, store, .. }, mut saved_end) = (&self.parts, 0);
+    async fn follow(self: Arc<Self>) {
+        let (TieredParts { feature, store, .. }, mut saved_end, mut seen) = (&self.parts, 0, None);
         for ticks in (0..10).cycle() {
             let end = self.reader().catalog().end;
             if end != saved_end && self.save().await.is_ok() {
@@ -122,13 +136,13 @@ impl TieredService {
                     self.reader().catalog().revision > 0 && !feature.config.get().tiered.is_disabled();
                 self.note_failure(is_needed.then_some(&UploadError::Unconfigured));
             }
-            tokio::time::sleep(tick).await;
+            self.pause(&mut seen).await;
         }
     }
 
     /// On every broker: keeps the index of each object on the local disk.
     async fn copy_indexes(self: Arc<Self>) {
-        let (Ok(bucket), mut copied) = (self.objects(), None) else { return };
+        let (Ok(bucket), mut copied, mut seen) = (self.objects(), None, None) else { return };
         loop {
             let (changes, objects) =
                 (self.parts.feature.table.changes(), Arc::clone(&self.reader().catalog().objects));
@@ -141,7 +155,7 @@ impl TieredService {
                     tokio::time::sleep(COPY_AGAIN).await;
                 }
             }
-            tokio::time::sleep(TICK).await;
+            self.pause(&mut seen).await;
         }
     }
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use protocol::topic::TIMER;
 use store::MessageStore;
 
+use super::progress::TimerProgress;
 use super::rocketmq_checkpoint::RocketMqCheckpoint;
-use crate::feature::Feature;
+use crate::feature::{Feature, OnArrival, note_arrivals};
 use crate::state::{Change, Table};
 
 /// The state of the timers besides the queue of their messages.
@@ -14,11 +15,16 @@ use crate::state::{Change, Table};
 pub(crate) struct TimerFeature {
     /// The messages that a RocketMQ broker had delivered before this one took over the store.
     pub(crate) rocketmq: Arc<RocketMqCheckpoint>,
+    pub(crate) progress: Arc<TimerProgress>,
 }
 
 impl Feature for TimerFeature {
     fn tables(&self) -> Vec<Arc<dyn Table>> {
         vec![Arc::clone(&self.rocketmq) as _]
+    }
+
+    fn on_arrival(&self) -> Option<OnArrival> {
+        Some(note_arrivals(TIMER, &self.progress.activity))
     }
 
     fn corrections(&self, store: &MessageStore, _end: &dyn Fn(&str, u32) -> i64) -> Vec<Change> {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use runtime::watch;
+use runtime::{Activity, watch};
 use timer::{Snapshot, TimerStore};
 use tokio::sync::oneshot;
 
@@ -39,6 +39,8 @@ pub struct TimerProgress {
     rates: Mutex<Rates>,
     /// Requests that wait for a snapshot.
     snapshots: Mutex<Vec<oneshot::Sender<Waiting>>>,
+    /// Wakes the timers' thread.
+    pub(crate) activity: Activity,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +78,7 @@ impl Default for TimerProgress {
             delivered: AtomicU64::new(0),
             rates: Mutex::default(),
             snapshots: Mutex::default(),
+            activity: Activity::default(),
         }
     }
 }
@@ -105,6 +108,7 @@ impl TimerProgress {
             }
             snapshots.push(sender);
         }
+        self.activity.note();
         tokio::time::timeout(SNAPSHOT_WITHIN, receiver).await.ok().and_then(Result::ok).ok_or(LogError::Busy)
     }
 

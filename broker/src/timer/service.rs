@@ -19,12 +19,12 @@ use super::refresh::{self, LogAge, Refresh, Step};
 use super::rocketmq_checkpoint::RocketMqCheckpoint;
 use crate::catch_up::DueWork;
 use crate::config::LiveConfig;
-use crate::delivery::{DeliveryService, Ending};
+use crate::delivery::{DeliveryService, Ending, UNUSED_PERIOD};
 use crate::error::BrokerError;
 use crate::message::MessageWriter;
 use crate::topic::TopicTable;
 
-/// How often the queue is checked: a message may be due this soon after its arrival.
+/// How often the queue is checked while messages arrive: a message may be due this soon after its arrival.
 const TICK: Duration = Duration::from_millis(20);
 /// The pause after a failure.
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
@@ -53,7 +53,8 @@ pub(crate) struct TimerParts {
 
 /// Starts to read and deliver.
 pub(crate) fn start(parts: TimerParts) -> Result<DeliveryService, BrokerError> {
-    let (runtime, wake, ending) = (parts.writer.runtime.clone(), Wake::default(), Ending::default());
+    let (runtime, ending) = (parts.writer.runtime.clone(), Ending::default());
+    let wake = parts.progress.activity.wake().clone();
     let now = runtime.now();
     let timers = Timers {
         reader: None,
@@ -122,6 +123,10 @@ impl Work for Timers {
 }
 
 impl DueWork for Timers {
+    fn look_again(&mut self, _now: Instant) {
+        self.parts.progress.activity.note();
+    }
+
     fn has_caught_up(&self, _now: Instant) -> bool {
         let TimerParts { writer, config, .. } = &self.parts;
         self.found_none_due || !writer.log.is_leader() || config.get().store.timer_delivery_stopped
@@ -145,7 +150,8 @@ impl Timers {
             if writer.store.max_offset(TIMER, 0) == 0 {
                 self.found_none_due = true;
                 self.parts.progress.send_snapshots(None);
-                return Ok(Next::At(now + TICK));
+                let is_active = self.parts.progress.activity.is_recent(now);
+                return Ok(Next::At(now + if is_active { TICK } else { UNUSED_PERIOD }));
             }
             self.reader = Some(self.open()?);
         }
@@ -352,8 +358,12 @@ impl Timers {
         if self.deliver_from.is_some() && !self.is_up_to_date() {
             return Ok(Next::At(now + NOTE_TICK));
         }
+        let is_active = self.parts.progress.activity.is_recent(now);
+        let rests = !is_active && self.delivery.is_none() && self.refresh.is_none();
+        // The next sync also notices a wall clock that was set.
+        let pause = if rests { self.sync_at - now } else { TICK };
         // Due messages that are still here are being delivered, or wait for a leader.
         let wait = u64::try_from(wait_ms).ok().filter(|wait| *wait > 0).map(Duration::from_millis);
-        Ok(Next::At(now + wait.unwrap_or(TICK).min(TICK)))
+        Ok(Next::At(now + wait.map_or(TICK, |wait| wait.min(pause))))
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn follow(tasks: &Tasks, questions: &Arc<Questions>, forwarder: &Arc<
             tokio::select! {
                 biased;
                 () = shutdown.requested() => return,
-                () = tokio::time::sleep(PERIOD) => {}
+                () = questions.writer.runtime.grid().sleep(PERIOD) => {}
             }
             if !questions.writer.log.is_leader() {
                 pass_on_questions(&questions, &forwarder).await;

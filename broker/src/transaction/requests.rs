@@ -167,6 +167,7 @@ async fn resume(service: Arc<TransactionRequests>, request: Request) -> Answer {
     }
     change(&*transactions.writer.log, &[TransactionChange::Resume { half }.into()]).await?;
     service.resumed.lock().push(half);
+    transactions.table.activity.note();
     Ok(success())
 }
 

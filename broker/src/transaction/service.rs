@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use protocol::body::TopicConfig;
 use protocol::message::{MessageFields, MessageView};
 use protocol::{perm, properties as names, topic};
-use runtime::{Next, Wake, Work, Worker};
+use runtime::{Next, Work, Worker};
 
 use super::end::Transactions;
 use super::java::{self, JavaNotes};
@@ -24,13 +24,14 @@ use super::table::TransactionChange;
 use crate::catch_up::{CatchUp, DueWork};
 use crate::config::{Config, LiveConfig};
 use crate::consumer_offset::OffsetTable;
+use crate::delivery::{UNUSED_PERIOD, WAITING_PERIOD, is_held};
 use crate::error::BrokerError;
 use crate::feature::Service;
 use crate::log::{LogError, OnAppended, on_appended, stamp_now};
 use crate::request::signed;
 use crate::topic::TopicChange;
 
-/// How often the service runs.
+/// How often the service runs while transactions begin, or something is in progress.
 const TICK: Duration = Duration::from_millis(200);
 /// The age at which a half message is first read: most have ended by then.
 const LOOK_AFTER: Duration = Duration::from_secs(1);
@@ -82,7 +83,8 @@ impl CheckService {
             has_more: false,
         };
         let catch_up = CatchUp::default();
-        let worker = runtime.spawn("transaction-check", &Wake::default(), catch_up.watch(checks));
+        let worker =
+            runtime.spawn("transaction-check", transactions.table.activity.wake(), catch_up.watch(checks));
         let failed = |source| BrokerError::Threads { what: "transactions", source: Arc::new(source) };
         Ok(Self { worker: worker.map_err(failed)?, catch_up, transactions, config })
     }
@@ -135,7 +137,8 @@ impl Work for Checks {
     /// The schedule runs on the monotonic clock, plus what a test has added to the wall clock.
     fn step(&mut self, now: Instant) -> Next {
         let advance = self.parts.transactions.writer.advance.duration();
-        let pause = self.check(now + advance);
+        let is_active = self.parts.transactions.table.activity.is_recent(now);
+        let pause = self.check(now + advance, is_active);
         self.has_more = pause.is_zero();
         Next::At(now + pause)
     }
@@ -153,7 +156,7 @@ impl DueWork for Checks {
 
 impl Checks {
     /// Does what is due, and returns the time until the next step.
-    fn check(&mut self, now: Instant) -> Duration {
+    fn check(&mut self, now: Instant, is_active: bool) -> Duration {
         let due_by = if std::mem::take(&mut self.catches_up) { now + STEP } else { now };
         if !self.parts.transactions.writer.log.is_leader() {
             if std::mem::take(&mut self.leads) {
@@ -162,7 +165,11 @@ impl Checks {
                 self.parts.questions.forget();
                 self.parts.transactions.table.leadership_lost();
             }
-            return TICK;
+            return if is_active || is_held(&*self.parts.transactions.writer.log) {
+                TICK
+            } else {
+                UNUSED_PERIOD
+            };
         }
         self.leads = true;
         if !self.parts.transactions.writer.log.has_lease() {
@@ -180,11 +187,24 @@ impl Checks {
         self.ask_due(&config, due_by, now);
         self.give_up_parked(&config, now);
         self.java.write(&config, now);
+        let pause = if is_active { TICK } else { self.rest() };
         match self.rounds.next_due() {
             _ if looked_at == READ_MAX => Duration::ZERO,
             Some(next) if next <= due_by => Duration::ZERO,
-            Some(next) => (next - now).min(TICK),
-            None => TICK,
+            Some(next) => (next - now).min(pause),
+            None => pause,
+        }
+    }
+
+    /// The longest pause of a leader while no transaction begins.
+    fn rest(&self) -> Duration {
+        let Transactions { table, writer, .. } = &*self.parts.transactions;
+        if !table.unknown().is_empty() || !table.open_from(self.looked_until, 1).is_empty() {
+            TICK
+        } else if writer.store.max_offset(topic::TRANSACTION_HALF, 0) > 0 {
+            WAITING_PERIOD
+        } else {
+            UNUSED_PERIOD
         }
     }
 
@@ -295,6 +315,7 @@ impl Checks {
     /// Copies a half message to the topic where operators find it.
     fn park(&self, record: &[u8], offset: u64) {
         let transactions = &self.parts.transactions;
+        transactions.table.activity.note();
         if transactions.topics.get(topic::TRANSACTION_CHECK_MAX_TIME).is_none() {
             self.parked.lock().refused.push(offset);
             return self.make_topic();

@@ -13,6 +13,7 @@ use disk::{Bug, planted};
 use parking_lot::{Mutex, RwLock};
 use protocol::message::MessageView;
 use protocol::{properties as names, topic};
+use runtime::Activity;
 use serde::{Deserialize, Serialize};
 use store::{Arrival, ConsumeQueue, MessageStore};
 
@@ -66,6 +67,8 @@ pub struct TransactionTable {
     changes: AtomicU64,
     /// The content of the file in the classic modes.
     pub(super) saved: Mutex<Saved>,
+    /// Wakes the service that checks back.
+    pub(crate) activity: Activity,
 }
 
 #[derive(Default)]
@@ -147,6 +150,7 @@ impl TransactionTable {
             state.halves.forget_before(queue.min_offset().min(offset));
         }
         state.halves.arrived(offset);
+        self.activity.note();
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -238,6 +242,7 @@ impl TransactionTable {
                     ending.is_unknown = true;
                     let waiting = std::mem::take(&mut ending.waiting);
                     drop(state);
+                    self.activity.note();
                     return answer_all(waiting, answer);
                 }
                 // The outcome appeared in the log meanwhile.

@@ -15,6 +15,7 @@ mod group;
 mod group_admin;
 mod group_version;
 mod grpc;
+mod idle;
 mod light_queues;
 mod lite_groups;
 mod losses;

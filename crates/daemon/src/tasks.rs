@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use runtime::of_process;
+use runtime::{Grid, of_process};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -34,6 +34,7 @@ pub struct Tasks {
     tracker: TaskTracker,
     running: Arc<Mutex<Running>>,
     on_panic: OnPanic,
+    grid: Grid,
 }
 
 /// The names of running tasks, in the order in which they began.
@@ -69,7 +70,13 @@ impl Tasks {
             tracker: TaskTracker::new(),
             running: Arc::default(),
             on_panic: Arc::new(on_panic),
+            grid: Grid::new(Instant::now().into_std()),
         }
+    }
+
+    /// The same as [`Self::new`], for periodic tasks that share their wake-ups with other work on this grid.
+    pub fn on(grid: Grid) -> Self {
+        Self { grid, ..Self::new() }
     }
 
     /// The request to stop that the tasks wait for.
@@ -108,13 +115,12 @@ impl Tasks {
         });
     }
 
-    /// Runs `work` every `period`, first after one period, until stopped.
+    /// Runs `work` every `period`, first after one period, until stopped. A period of whole seconds falls on the [`Grid`].
     pub fn every(&self, name: impl Into<String>, period: Duration, mut work: impl FnMut() + Send + 'static) {
+        let grid = self.grid;
         self.until_stopped(name, async move {
-            let mut ticks = tokio::time::interval_at(Instant::now() + period, period);
-            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
-                ticks.tick().await;
+                grid.sleep(period).await;
                 work();
             }
         });

@@ -4,8 +4,10 @@
 //! piece of work has a thread; in a simulation all of them take turns on one thread, on simulated time, so that a run can be
 //! repeated. No crate above this one may ask the system for the time, start a thread or draw a random number.
 
+mod activity;
 mod clock;
 mod critical;
+mod grid;
 mod pool;
 mod process;
 mod runtime;
@@ -14,8 +16,10 @@ mod wake;
 pub mod watch;
 mod work;
 
+pub use activity::Activity;
 pub use clock::{Clock, SystemClock};
 pub use critical::critical;
+pub use grid::Grid;
 pub use pool::{Pool, PoolFull, PoolLimits};
 pub use process::{OfProcess, Process, of_process};
 pub use runtime::{Runtime, mix};

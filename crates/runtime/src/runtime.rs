@@ -2,13 +2,17 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SimulatedClock, SystemClock};
+use crate::grid::Grid;
 use crate::wake::Wake;
 use crate::work::{Work, Worker};
+
+/// The grid of all servers in this process.
+static GRID: LazyLock<Grid> = LazyLock::new(|| Grid::new(SystemClock.now()));
 
 /// Time, threads and random numbers of one server. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -20,6 +24,7 @@ pub struct Runtime {
 #[derive(Debug)]
 struct Simulation {
     clock: Arc<SimulatedClock>,
+    grid: Grid,
     random: AtomicU64,
     /// Milliseconds that each piece of work waits before a step.
     step_delay_ms: Arc<AtomicU64>,
@@ -47,7 +52,8 @@ impl Runtime {
     pub fn simulated(seed: u64, unix_ms: i64) -> Self {
         let clock = Arc::new(SimulatedClock::new(unix_ms));
         let (random, step_delay_ms) = (AtomicU64::new(seed), Arc::default());
-        let simulation = Simulation { clock: clock.clone(), random, step_delay_ms };
+        let simulation =
+            Simulation { clock: clock.clone(), grid: Grid::new(clock.now()), random, step_delay_ms };
         Self { clock, simulation: Some(Arc::new(simulation)) }
     }
 
@@ -64,6 +70,11 @@ impl Runtime {
     /// The monotonic time.
     pub fn now(&self) -> Instant {
         self.clock.now()
+    }
+
+    /// The seconds on which slow periodic work falls.
+    pub fn grid(&self) -> Grid {
+        self.simulation.as_ref().map_or_else(|| *GRID, |simulation| simulation.grid)
     }
 
     /// Milliseconds since 1970.
@@ -83,6 +94,11 @@ impl Runtime {
         let simulation = self.simulation.as_ref().expect("only a simulation can be slowed down");
         let ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
         simulation.step_delay_ms.store(ms, Ordering::SeqCst);
+    }
+
+    /// Whether [`Self::delay_steps`] is in effect: disk work must then be left to a piece of work, where the delay applies.
+    pub fn are_steps_delayed(&self) -> bool {
+        self.simulation.as_ref().is_some_and(|simulation| simulation.step_delay_ms.load(Ordering::SeqCst) > 0)
     }
 
     /// A random number. In a simulation it follows from the seed.

@@ -310,7 +310,7 @@ impl BrokerLog for LocalLog {
         Ha::start(tasks, &self, self.ha_listener.lock().take());
         tasks.until_stopped("disk reserve", async move {
             loop {
-                tokio::time::sleep(self.config.get().store.clean_interval.duration()).await;
+                self.runtime.grid().sleep(self.config.get().store.clean_interval.duration()).await;
                 if let Err(error) = self.clean_with_reserve(false).await {
                     tracing::warn!(%error, "retention failed on a full disk; will retry");
                 }

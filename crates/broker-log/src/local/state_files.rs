@@ -19,7 +19,7 @@ use config::Config;
 use disk::{Disk, DiskError, read_or_bak};
 use parking_lot::Mutex;
 use protocol::RequestCode;
-use runtime::{Next, Runtime, Wake, Work, Worker, critical};
+use runtime::{Grid, Next, Runtime, Wake, Work, Worker, critical};
 use store::MessageStore;
 
 use crate::state::{Base, Change, Effect, Journal, Keep, StateError, TableFile, TableId, Tables};
@@ -189,10 +189,10 @@ impl StateFiles {
         let now = runtime.now();
         let due = |(_, file): (TableId, &dyn TableFile)| {
             let period = file.period(config);
-            Due { name: file.name(), period, at: now + period }
+            Due { name: file.name(), period, at: runtime.grid().after(now, period) }
         };
         let due = self.shared.tables.files().map(due).collect();
-        let writer = Writer { shared: self.shared.clone(), effects, due };
+        let writer = Writer { shared: self.shared.clone(), effects, due, grid: runtime.grid() };
         runtime.spawn("state-files", &self.wake, writer)
     }
 
@@ -443,6 +443,7 @@ struct Writer {
     shared: Arc<Shared>,
     effects: Effects,
     due: Vec<Due>,
+    grid: Grid,
 }
 
 /// A file, and when to check it next.
@@ -456,7 +457,7 @@ impl Work for Writer {
     fn step(&mut self, now: Instant) -> Next {
         self.shared.make_waiting(&self.effects);
         for due in self.due.iter_mut().filter(|due| due.at <= now) {
-            due.at = now + due.period;
+            due.at = self.grid.after(now, due.period);
             if let Err(error) = self.shared.save(due.name) {
                 tracing::error!(file = due.name, %error, "failed to write a table; will retry");
                 due.at = now + due.period.min(RETRY);

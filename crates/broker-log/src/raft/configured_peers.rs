@@ -113,7 +113,7 @@ fn is_settled(status: &Status) -> bool {
 pub(super) async fn take_in(replica: Arc<RaftReplica>) {
     let mut logged = BTreeSet::new();
     loop {
-        tokio::time::sleep(PERIOD).await;
+        replica.runtime.grid().sleep(PERIOD).await;
         let lacking = replica.lacking(&replica.log.status().borrow());
         if lacking.is_empty() {
             continue;

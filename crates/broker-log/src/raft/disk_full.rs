@@ -61,7 +61,8 @@ impl RoomSearch {
 pub(super) async fn keep_leading_where_there_is_room(replica: Arc<RaftReplica>) {
     let (mut was_nowhere, mut was_stuck) = (false, false);
     loop {
-        let _ = tokio::time::timeout(PERIOD, replica.room.wanted.notified()).await;
+        let due = replica.runtime.grid().after(replica.runtime.now(), PERIOD);
+        let _ = tokio::time::timeout_at(due.into(), replica.room.wanted.notified()).await;
         replica.log.set_room(!replica.store.is_disk_full());
         if replica.log.has_room() || !matches!(replica.state.current(), Leadership::Leads { .. }) {
             (was_nowhere, was_stuck) = (false, false);

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use runtime::watch;
+use runtime::{Activity, watch};
 
 use crate::Leadership;
 
@@ -36,6 +36,8 @@ pub(super) struct LeaderState {
     turn: AtomicUsize,
     /// Since when, without interruption, another replica is known to lead.
     followed_since: Mutex<Option<Instant>>,
+    /// Requests and new entries: while there are any, the machine is examined often.
+    pub(super) activity: Activity,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +107,7 @@ impl LeaderState {
             inside: Default::default(),
             turn: AtomicUsize::new(0),
             followed_since: Mutex::default(),
+            activity: Activity::default(),
         }
     }
 
@@ -168,6 +171,7 @@ impl LeaderState {
 
     /// Admits a request. The answer of `leads` stays valid for it until the guard is dropped.
     pub(super) fn enter(&self) -> Inside<'_> {
+        self.activity.note();
         let count = &self.inside[self.turn.load(Ordering::SeqCst) & 1];
         count.fetch_add(1, Ordering::SeqCst);
         Inside { count }
@@ -175,6 +179,7 @@ impl LeaderState {
 
     /// Admits work that takes longer than a call.
     pub(super) fn stay(self: &Arc<Self>) -> Staying {
+        self.activity.note();
         let turn = self.turn.load(Ordering::SeqCst) & 1;
         self.inside[turn].fetch_add(1, Ordering::SeqCst);
         Staying { state: Arc::clone(self), turn }

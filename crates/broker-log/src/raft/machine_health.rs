@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use disk::SyncPace;
 
-/// How often the machine is examined.
+/// How often the machine is examined while it is in use, or shows a symptom.
 pub(super) const PERIOD: Duration = Duration::from_millis(100);
 
 /// The wall clock was set, rather than corrected little by little, when it moves this far against the monotonic clock.
@@ -139,6 +139,16 @@ impl MachineHealth {
         Finding { ailment, suspected, is_well }
     }
 
+    /// The next examination was due at this time, so a longer pause before it was no stall.
+    pub(super) fn was_due(&mut self, due: Instant) {
+        self.examined = self.examined.max(due.checked_sub(PERIOD).unwrap_or(due));
+    }
+
+    /// Whether the process was stalled lately. Only frequent examinations show for how long it is.
+    pub(super) fn has_stalled(&self) -> bool {
+        !self.stalls.is_empty()
+    }
+
     /// How long the process was stalled lately.
     fn stalled(&mut self, now: Instant) -> Duration {
         let late = now.saturating_duration_since(self.examined).saturating_sub(PERIOD);
@@ -236,6 +246,19 @@ mod tests {
             assert_eq!(machine.goes_on(590, IN_TIME), ill(Ailment::ClockJump));
             assert_eq!(machine.goes_on(20, IN_TIME), WELL);
         }
+    }
+
+    #[test]
+    fn only_the_time_after_an_examination_was_due_is_a_stall() {
+        let mut machine = Machine::new();
+        let rest = Duration::from_secs(5);
+        machine.health.was_due(machine.now + PERIOD + rest);
+        assert_eq!((machine.goes_on(0, rest), machine.health.has_stalled()), (WELL, false));
+        machine.health.was_due(machine.now + PERIOD + rest);
+        assert_eq!(
+            (machine.goes_on(0, rest + STALLED_WELL), machine.health.has_stalled()),
+            (PASSED_OVER, true)
+        );
     }
 
     #[test]

@@ -83,7 +83,7 @@ pub(super) async fn keep_preferred_leading(replica: Arc<RaftReplica>) {
     }
     let mut preference = Preference::new(wanted);
     loop {
-        tokio::time::sleep(PERIOD).await;
+        replica.runtime.grid().sleep(PERIOD).await;
         let status = replica.log.status().borrow().clone();
         let Some(target) = preference.target(&status, replica.number, replica.runtime.now()) else {
             continue;

@@ -8,7 +8,7 @@ use config::{Config, Identity, LiveConfig, RaftKeys, RaftPeer, number_of};
 use disk::{Bug, Disk, Reserve, Segments, planted};
 use parking_lot::Mutex;
 use raft_log::{Bootstrap, GroupError, Loss, RaftLog, is_of_group};
-use runtime::Runtime;
+use runtime::{Runtime, watch};
 use store::{Hooks, MessageStore, StoreError};
 
 use super::answered::AnsweredPart;
@@ -58,6 +58,8 @@ pub struct RaftReplica {
     pub(super) reserve: Arc<Reserve>,
     /// How often this replica gave the lead away because its machine was not well.
     pub(super) gave_away: GaveAway,
+    /// Whether the disk held up the log at the last examination of the machine.
+    pub(super) is_held_up: watch::Sender<bool>,
     /// The term and the address of a leader that this replica's own log did not learn of yet.
     pub(super) led_elsewhere: Mutex<Option<(u64, String)>>,
     pub(super) history: Mutex<GroupHistory>,
@@ -195,6 +197,7 @@ impl RaftReplica {
             room: RoomSearch::default(),
             reserve,
             gave_away: GaveAway::default(),
+            is_held_up: watch::Sender::new(false),
             led_elsewhere: Mutex::default(),
             history: Mutex::default(),
             is_of_import: disk.exists(&config.root_dir().join(IMPORT_MARK)),

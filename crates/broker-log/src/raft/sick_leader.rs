@@ -15,6 +15,8 @@ use super::machine_health::{Ailment, MachineHealth, PERIOD, Sample};
 use super::replica::RaftReplica;
 use crate::Leadership;
 
+/// How often the machine is examined while the replica gets neither requests nor entries.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// How long a leader waits after an attempt in vain.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A replica that has lost the lead learns within this time which other one has it.
@@ -37,6 +39,12 @@ impl RaftReplica {
     pub fn gave_away_for(&self) -> [(&'static str, u64); Ailment::ALL.len()] {
         Ailment::ALL
             .map(|ailment| (ailment.word(), self.gave_away.0[ailment as usize].load(Ordering::Relaxed)))
+    }
+
+    /// Waits until the disk holds up the log. Returns at once while it does.
+    pub async fn until_held_up(&self) {
+        // The sender lives as long as `self`.
+        drop(self.is_held_up.subscribe().wait_for(|is_held_up| *is_held_up).await);
     }
 
     fn sample(&self) -> Sample {
@@ -72,9 +80,15 @@ async fn examine(replica: &RaftReplica, found: &watch::Sender<Option<Ailment>>) 
     // Why this replica was last seen to lead on a machine that is not well, and when.
     let mut led_with: Option<(Ailment, Instant)> = None;
     loop {
-        tokio::time::sleep(PERIOD).await;
+        let rest_until = replica.runtime.now() + IDLE_PERIOD;
+        health.was_due(replica.state.activity.pause(PERIOD, rest_until).await);
         let sample = replica.sample();
         let finding = health.examine(sample);
+        let is_held_up = sample.disk.slow_for.max(sample.disk.runs_for) >= PERIOD;
+        replica.is_held_up.send_if_modified(|was| std::mem::replace(was, is_held_up) != is_held_up);
+        if is_held_up || sample.is_unreadable || health.has_stalled() || !finding.is_well {
+            replica.state.activity.note();
+        }
         replica.log.set_machine_well(finding.is_well);
         let leadership = replica.state.current();
         let leads = matches!(leadership, Leadership::Leads { .. });

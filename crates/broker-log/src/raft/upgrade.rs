@@ -22,6 +22,8 @@ use crate::{BrokerLog, GroupVersion, LogError, OperationError, change};
 
 /// How often the leader of a new group asks again for the versions of members that have not answered.
 const PERIOD: Duration = Duration::from_millis(500);
+/// How often any other replica checks whether that has become necessary.
+const DECIDED_PERIOD: Duration = Duration::from_secs(1);
 /// How often the leader of a group that is not finalized asks whether a member has gone back to an earlier release.
 const ROLLBACK_PERIOD: Duration = Duration::from_secs(1);
 /// How many answers in a row show that, and the time between them. One does not: a replica that dies while it answers looks the same.
@@ -163,7 +165,9 @@ pub(super) async fn keep_choosing_first_version<T>(
 ) {
     let mut was_logged = false;
     loop {
-        let hold = match tokio::time::timeout(PERIOD, first_term.recv()).await {
+        let period = if replica.addresses.version() == Some(UNDECIDED) { PERIOD } else { DECIDED_PERIOD };
+        let due = replica.runtime.grid().after(replica.runtime.now(), period);
+        let hold = match tokio::time::timeout_at(due.into(), first_term.recv()).await {
             Ok(None) => return,
             Ok(hold) => hold,
             Err(_) if replica.state.leads() && replica.addresses.version() == Some(UNDECIDED) => None,
@@ -182,7 +186,7 @@ pub(super) async fn keep_choosing_first_version<T>(
 /// would end it.
 pub(super) async fn keep_following_rollbacks(replica: Arc<RaftReplica>) {
     loop {
-        tokio::time::sleep(ROLLBACK_PERIOD).await;
+        replica.runtime.grid().sleep(ROLLBACK_PERIOD).await;
         if replica.state.leads()
             && let Err(error) = replica.follow_rollback().await
         {

@@ -18,6 +18,8 @@ use crate::{BrokerLog, Leadership, LogOwner};
 
 /// How often the clock is checked: messages that have waited too long for their majority are answered.
 const TICK: Duration = Duration::from_millis(100);
+/// The same while the group has a leader and nothing happens. A new message is seen long before its deadline.
+const IDLE_TICK: Duration = Duration::from_secs(1);
 /// How often the tables are saved, so that a restart has little to apply again.
 const SAVE_PERIOD: Duration = Duration::from_secs(2);
 /// Saving takes at most this fraction of the time (1/20): large tables are saved less often.
@@ -57,7 +59,7 @@ pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
 async fn keep_clean(replica: Arc<RaftReplica>) {
     let mut was_logged = false;
     loop {
-        tokio::time::sleep(replica.config.get().store.clean_interval.duration()).await;
+        replica.runtime.grid().sleep(replica.config.get().store.clean_interval.duration()).await;
         match retention::clean(&replica, false).await {
             Ok(_) => was_logged = false,
             Err(error) if !was_logged => {
@@ -70,14 +72,19 @@ async fn keep_clean(replica: Arc<RaftReplica>) {
 }
 
 async fn keep_saving(replica: Arc<RaftReplica>) {
-    let mut due = replica.runtime.now();
+    let (mut due, mut saved_at) = (replica.runtime.now(), None);
     loop {
-        tokio::time::sleep(SAVE_PERIOD).await;
+        replica.runtime.grid().sleep(SAVE_PERIOD).await;
         let (applier, began) = (Arc::clone(&replica.applier), replica.runtime.now());
         let is_due = due <= began && applier.integrity.is_sound();
+        let position = replica.store.applied();
+        if is_due && saved_at == Some(position) {
+            continue;
+        }
         let saved =
-            replica.runtime.blocking(move || if is_due { applier.save() } else { applier.catch_up() });
-        if let Err(error) = saved.await {
+            replica.runtime.blocking(move || if is_due { applier.save() } else { applier.catch_up() }).await;
+        saved_at = (is_due && saved.is_ok()).then_some(position);
+        if let Err(error) = saved {
             tracing::error!(%error, "failed to save the tables; they can be rebuilt from the log");
         }
         if is_due {
@@ -126,7 +133,8 @@ impl Watcher {
     async fn run(self, shutdown: Shutdown) {
         let mut status = self.replica.log.status();
         let mut integrity = self.replica.applier.integrity.subscribe();
-        let (mut outcast, mut lacked_lease) = (None, false);
+        let mut held_up = self.replica.is_held_up.subscribe();
+        let (mut outcast, mut lacked_lease, mut progress) = (None, false, None);
         loop {
             drop(integrity.borrow_and_update());
             let seen = status.borrow_and_update().clone();
@@ -144,13 +152,20 @@ impl Watcher {
                 (true, false) if seen.ready => tracing::info!(term = seen.term, "leader lease renewed"),
                 _ => {}
             }
+            let has_moved = progress.replace((seen.term, seen.last, seen.applied)) != progress;
+            if has_moved {
+                self.replica.state.activity.note();
+            }
+            let is_waiting = *held_up.borrow_and_update() || !self.replica.in_flight.is_empty();
+            let is_idle = !has_moved && !is_waiting && !lacks_lease && seen.leader.is_some();
             tokio::select! {
                 biased;
                 () = shutdown.requested() => return,
                 changed = status.changed() => if changed.is_err() { return },
                 _ = integrity.changed() => {}
                 () = self.replica.addresses.announced.notified() => {}
-                () = tokio::time::sleep(TICK) => {}
+                _ = held_up.changed() => {}
+                () = self.replica.runtime.grid().sleep(if is_idle { IDLE_TICK } else { TICK }) => {}
             }
         }
     }

@@ -112,7 +112,7 @@ impl TlsFiles {
                 tokio::select! {
                     biased;
                     () = shutdown.requested() => return,
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = runtime.grid().sleep(LOOK) => {}
                 }
                 let keys = Arc::clone(&self.keys);
                 let read = runtime.blocking(move || Reading::new(&keys).all()).await;

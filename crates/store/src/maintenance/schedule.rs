@@ -12,9 +12,9 @@ use crate::consume_queue::WRITTEN_TOGETHER;
 use crate::error::StoreError;
 use crate::state::StoreState;
 
-/// How often expired puts are looked for, while puts may have to wait.
+/// How often expired puts are looked for, while puts wait, or arrive and may have to wait.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
-/// How often while no put has to wait: that may change.
+/// How often otherwise, unless a timeout is shorter: a new put is seen before its deadline.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often unused files are closed.
 const CLOSE_INTERVAL: Duration = Duration::from_secs(60);
@@ -34,19 +34,30 @@ const REBUILD_RETRY: Duration = Duration::from_secs(30);
 /// Answers puts that have waited too long. This is a thread of its own, because the maintenance may wait for the same slow disk
 /// as the puts.
 pub(crate) struct TimeoutWork {
-    pub(crate) state: Arc<StoreState>,
-    /// Absent when the caller writes the log.
-    pub(crate) queue: Option<Arc<AppendQueue<CommitLogAppender>>>,
+    state: Arc<StoreState>,
+    /// Absent when the caller writes the log. No put waits in the store then.
+    queue: Option<Arc<AppendQueue<CommitLogAppender>>>,
+    /// The end of the log at the last step.
+    written: u64,
+}
+
+impl TimeoutWork {
+    pub(crate) fn new(state: Arc<StoreState>, queue: Option<Arc<AppendQueue<CommitLogAppender>>>) -> Self {
+        Self { state, queue, written: 0 }
+    }
 }
 
 impl Work for TimeoutWork {
     fn step(&mut self, now: Instant) -> Next {
-        if let Some(queue) = &self.queue {
-            // Messages that their thread wanted to append itself, and has not appended yet.
-            queue.rouse();
+        let Some(queue) = &self.queue else { return Next::Woken };
+        // Messages that their thread wanted to append itself, and has not appended yet.
+        queue.rouse();
+        let has_grown = std::mem::replace(&mut self.written, self.state.written()) != self.written;
+        if self.state.expire(now) || (has_grown && self.state.may_wait()) {
+            return Next::At(now + EXPIRE_INTERVAL);
         }
-        let is_waiting = self.state.expire(now) || self.state.may_wait();
-        Next::At(now + if is_waiting { EXPIRE_INTERVAL } else { IDLE_INTERVAL })
+        let timeout = self.state.config.sync_flush_timeout.min(self.state.config.slave_timeout);
+        Next::At(now + timeout.clamp(EXPIRE_INTERVAL, IDLE_INTERVAL))
     }
 }
 
@@ -128,15 +139,15 @@ impl MaintenanceWork {
         if now < self.rebuild_at {
             return;
         }
-        let rest = match self.maintenance.rebuild_some() {
-            Ok(true) => REBUILD_REST,
-            Ok(false) => self.state.config.queue_flush_interval,
+        self.rebuild_at = match self.maintenance.rebuild_some() {
+            Ok(true) => self.state.now() + REBUILD_REST,
+            // One wake-up serves both.
+            Ok(false) => self.write_out_at,
             Err(error) => {
                 tracing::error!(%error, "failed to rebuild corrupt queues; will retry");
-                REBUILD_RETRY
+                self.state.now() + REBUILD_RETRY
             }
         };
-        self.rebuild_at = self.state.now() + rest;
     }
 
     fn close_if_due(&mut self, now: Instant) {

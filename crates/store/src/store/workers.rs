@@ -37,7 +37,7 @@ impl MessageStore {
             let maintenance = MaintenanceWork::new(state.clone(), self.maintenance.clone(), runtime.now());
             open.workers.push(runtime.spawn(name, &Wake::default(), maintenance).map_err(failed(name))?);
             let name = "store-timeouts";
-            let expire = TimeoutWork { state: state.clone(), queue };
+            let expire = TimeoutWork::new(state.clone(), queue);
             open.workers.push(runtime.spawn(name, &Wake::default(), expire).map_err(failed(name))?);
             let name = "store-release";
             open.release = Some(state.segments.release_in_steps(runtime, name).map_err(failed(name))?);

@@ -9,6 +9,8 @@ use config::{BrokerRole, Config};
 use daemon::Tasks;
 use net::{Listener, Network};
 use remoting::{NoRequests, RemotingClient};
+use runtime::Grid;
+use store::MessageStore;
 
 use super::log::{HaLog, StoreLog};
 use super::log_match_check::LogMatchCheck;
@@ -22,7 +24,7 @@ use crate::local::LocalLog;
 
 /// The delay before a slave connects to its master again. RocketMQ waits 5 s; a restarted master is back sooner.
 const RETRY: Duration = Duration::from_secs(1);
-/// How often a SYNC_MASTER checks whether its slaves have fallen behind.
+/// How often a SYNC_MASTER checks whether its slaves have fallen behind, while its log grows. Otherwise it does so once a second.
 const GAP_LOOK: Duration = Duration::from_millis(100);
 /// Rates are per second.
 const SECOND: Duration = Duration::from_secs(1);
@@ -75,8 +77,8 @@ fn serve(tasks: &Tasks, local: &LocalLog, role: &MasterRole, listener: Listener,
             let needed = (keys.in_sync_replicas.max(2) - 1) as usize;
             let (store, waited) = (Arc::clone(&local.store), Arc::clone(&slaves));
             let wait = Arc::new(SyncWait::new(store, waited, role.gap_max, needed));
-            let there = Arc::clone(&wait);
-            tasks.every("slaves in sync", GAP_LOOK, move || there.refresh());
+            let watch = watch_gap(Arc::clone(&wait), Arc::clone(&local.store), local.runtime.grid());
+            tasks.until_stopped("slaves in sync", watch);
             Arc::new(move || wait.refresh())
         }
         BrokerRole::AsyncMaster | BrokerRole::Slave => Arc::new(|| {}),
@@ -89,6 +91,15 @@ fn serve(tasks: &Tasks, local: &LocalLog, role: &MasterRole, listener: Listener,
         transfer_bytes: usize::try_from(keys.ha_transfer.0).unwrap_or(usize::MAX),
     };
     HaMaster::start(tasks, listener, log, slaves, ha, replicated);
+}
+
+async fn watch_gap(wait: Arc<SyncWait>, store: Arc<MessageStore>, grid: Grid) {
+    let mut end = None;
+    loop {
+        let has_grown = end.replace(store.commit_log_max()) != end;
+        grid.sleep(if has_grown { GAP_LOOK } else { SECOND }).await;
+        wait.refresh();
+    }
 }
 
 fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn HaLog>) {
