@@ -14,6 +14,9 @@ use runtime::{Next, Runtime, Wake, Work, Worker};
 use crate::error::DiskError;
 use crate::sync_times::{SyncPace, SyncTimes};
 
+/// A sync of more bytes is worth a thread of its own: the writer goes on meanwhile.
+const QUICK_BYTES_MAX: u64 = 64 * 1024;
+
 /// Syncs `from..to` of a log.
 type SyncRange = Box<dyn FnMut(u64, u64) -> Result<(), DiskError> + Send>;
 /// Called with the position up to which the log is durable, or with the error that ended it.
@@ -107,6 +110,27 @@ impl GroupFlush {
     pub fn mark(&self, position: u64) {
         let mut progress = self.shared.progress.lock();
         progress.marked = progress.marked.max(position);
+    }
+
+    /// Whether a `flush` up to `position` would be short: the worker is idle, few bytes are new, and the disk has been quick.
+    pub fn is_quick(&self, position: u64) -> bool {
+        let progress = self.shared.progress.lock();
+        !progress.is_syncing
+            && progress.requested <= progress.synced
+            && position.saturating_sub(progress.synced) <= QUICK_BYTES_MAX
+            && progress.times.is_quick()
+            && !self.shared.runtime.are_steps_delayed()
+    }
+
+    /// Syncs everything marked: on the calling thread if that [is quick](Self::is_quick), otherwise on the worker.
+    pub fn flush_or_request(&self) {
+        let marked = self.shared.progress.lock().marked;
+        if self.is_quick(marked) {
+            // The callback gets the error.
+            let _ = self.flush();
+        } else {
+            self.request(marked);
+        }
     }
 
     /// The position up to which the log is durable.

@@ -142,3 +142,25 @@ fn after_a_rewind_the_same_positions_are_synced_again() {
     flush.flush().unwrap();
     assert_eq!(received.try_iter().collect::<Vec<_>>(), [(0, 10), (4, 6), (100, 101)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_syncs_itself_only_few_bytes_on_a_disk_that_has_been_quick() {
+    let runtime = Runtime::simulated(1, 0);
+    let flush = GroupFlush::start(&runtime, "flush", 0, None, |_, _| Ok(()), |_| {}).unwrap();
+    let is_synced_at_once = async |position| {
+        flush.mark(position);
+        flush.flush_or_request();
+        let at_once = flush.synced() == position;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(flush.synced(), position, "the worker syncs the rest");
+        at_once
+    };
+    assert!(!is_synced_at_once(10).await, "nothing is known about the disk");
+    assert!(is_synced_at_once(20).await);
+    assert!(!is_synced_at_once(21 + QUICK_BYTES_MAX).await);
+    runtime.delay_steps(Duration::from_secs(1));
+    assert!(!is_synced_at_once(30 + QUICK_BYTES_MAX).await);
+    runtime.delay_steps(Duration::ZERO);
+    assert!(!is_synced_at_once(40 + QUICK_BYTES_MAX).await, "the last sync was slow");
+    assert!(is_synced_at_once(50 + QUICK_BYTES_MAX).await);
+}

@@ -8,6 +8,8 @@ const SLOW_FACTOR: u32 = 100;
 const SLOW_MIN: Duration = Duration::from_millis(50);
 /// A longer sync is slow on every disk.
 const SLOW_MAX: Duration = Duration::from_millis(500);
+/// A disk is quick if its syncs usually take no longer.
+const QUICK_MAX: Duration = Duration::from_millis(2);
 /// Each sync has the time to write its bytes at this rate, on top of that.
 const BYTES_PER_MICROSECOND: u64 = 50;
 /// Slow syncs say nothing about a disk that had nothing to do for so long since.
@@ -80,6 +82,11 @@ impl SyncTimes {
         let runs_for = now.saturating_duration_since(since);
         let slow = if self.is_slow(runs_for) { runs_for } else { Duration::ZERO };
         SyncPace { runs_for, slow_for: self.slow_before(since) + slow }
+    }
+
+    /// Whether the last sync was not slow, and the usual one is quick.
+    pub(crate) fn is_quick(&self) -> bool {
+        self.slow.is_none() && self.usual.is_some_and(|usual| usual <= QUICK_MAX)
     }
 
     fn slow_before(&self, moment: Instant) -> Duration {

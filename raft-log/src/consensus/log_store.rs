@@ -14,9 +14,10 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
+use crate::consensus::async_runtime::spawn;
 use crate::consensus::catch_up_throttle::{CatchUpThrottle, Turn};
 use crate::consensus::flush_callbacks::FlushCallbacks;
-use crate::consensus::types::{LogEntry, LogId, RaftVote, Types};
+use crate::consensus::types::{LogEntry, LogId, Payload, RaftVote, Types};
 use crate::error::{GroupError, LogError};
 use crate::membership::replica::Replica;
 use crate::repair::online_repair::OnlineRepair;
@@ -57,6 +58,16 @@ impl LogStore {
         let (log, stamper) = (replica.log.clone(), Mutex::new(stamper));
         let checkpointed_to = log.end();
         Self { replica, log, callbacks, repair, stamper, prepared: None, checkpointed_to }
+    }
+
+    /// Syncs on this thread, once it has appended all entries that have arrived. A follower can answer nothing before the sync
+    /// anyway, and the flush thread would cost two wake-ups (docs/adr/0054).
+    fn sync_when_idle(&self) {
+        let log = self.log.clone();
+        spawn(async move {
+            tokio::task::yield_now().await;
+            log.sync_appended();
+        });
     }
 
     /// Has the next segment created in the background, once a segment is half full.
@@ -143,11 +154,17 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(NewEntry::from);
-        let plan = self.log.plan(entries, &mut **self.stamper.get_mut());
+        let mut entries = entries.into_iter().peekable();
+        let is_from_leader = entries.peek().is_some_and(|entry| matches!(entry.payload, Payload::Stored(_)));
+        let plan = self.log.plan(entries.map(NewEntry::from), &mut **self.stamper.get_mut());
         let plan = self.fail(plan)?;
         self.once_there_is_room(|| self.log.write(&plan)).await?;
-        self.log.commit(plan, |end| self.callbacks.written(end, callback));
+        let written = |end| self.callbacks.written(end, callback);
+        if !is_from_leader {
+            self.log.commit(plan, written);
+        } else if self.log.commit_unsynced(plan, written) {
+            self.sync_when_idle();
+        }
         self.prepare_segment();
         self.save_checkpoints();
         Ok(())

@@ -78,6 +78,22 @@ impl Flusher {
         }
     }
 
+    /// The same as `appended` for a writer that can sync itself. If this returns true, it must call `sync_appended`.
+    pub(crate) fn appended_by_syncer(&self, end: u64) -> bool {
+        let is_left = self.mode == FlushMode::Sync && self.group.is_quick(end);
+        if is_left {
+            self.group.mark(end)
+        } else {
+            self.appended(end)
+        }
+        is_left
+    }
+
+    /// Syncs what was appended, or has the flush thread do so.
+    pub(crate) fn sync_appended(&self) {
+        self.group.flush_or_request();
+    }
+
     /// The log is durable up to this position.
     pub(crate) fn synced(&self) -> u64 {
         self.group.synced()

@@ -49,12 +49,26 @@ impl Log {
     /// Ends an append: the written entries belong to the log. `written` is called with the log's new end before the
     /// flusher reports this part as durable.
     pub(crate) fn commit(&self, plan: AppendPlan, written: impl FnOnce(u64)) {
+        self.flusher.appended(self.extend(plan, written));
+    }
+
+    /// The same as `commit`, but a quick sync is left to the caller, which must then call `sync_appended`. Returns whether it is.
+    pub(crate) fn commit_unsynced(&self, plan: AppendPlan, written: impl FnOnce(u64)) -> bool {
+        self.flusher.appended_by_syncer(self.extend(plan, written))
+    }
+
+    /// Syncs what `commit_unsynced` has left.
+    pub(crate) fn sync_appended(&self) {
+        self.flusher.sync_appended();
+    }
+
+    fn extend(&self, plan: AppendPlan, written: impl FnOnce(u64)) -> u64 {
         let end = {
             let mut tail = self.tail.write();
             plan.commit(&mut tail);
             tail.end
         };
         written(end);
-        self.flusher.appended(end);
+        end
     }
 }
