@@ -21,6 +21,7 @@ use crate::consensus::leader_watch::LeaderWatch;
 use crate::consensus::log_store::{LogStore, REQUEST_BYTES_MAX};
 use crate::consensus::member_silence::MemberSilence;
 use crate::consensus::metrics::{describe_change, heard, translate};
+use crate::consensus::pacemaker;
 use crate::consensus::peer_client::PeerClients;
 use crate::consensus::peer_server;
 use crate::consensus::sink::{ApplySink, Restore};
@@ -30,7 +31,7 @@ use crate::error::LogError;
 use crate::membership::members_with_data::MembersWithData;
 use crate::membership::replica::Replica;
 use crate::membership::vote_eligibility::{Past, VoteEligibility};
-use crate::membership::{admission, log_loss_check, stall_guard};
+use crate::membership::{admission, log_loss_check};
 use crate::net::handshake::Caller;
 use crate::repair::online_repair::OnlineRepair;
 use crate::repair::scrub;
@@ -43,8 +44,9 @@ use crate::storage::snapshots::{Snapshot, Snapshots};
 use crate::storage::stamper::Stamper;
 use crate::storage::vote::{Vote, VoteFile};
 
-/// How often numbers that change with every entry are published; a change of role is published at once.
-const STATUS_INTERVAL: Duration = Duration::from_millis(50);
+/// Numbers that change with every entry are published with each heartbeat, but at least this far apart. A change of role is
+/// published at once.
+const STATUS_INTERVAL: Duration = Duration::from_millis(40);
 
 /// A recovered log, whose begin and end are known, and which does not run yet. At this point the owner opens what it builds on
 /// the log's bytes.
@@ -185,7 +187,7 @@ pub(crate) async fn start(parts: Parts) -> Result<Started, LogError> {
     spawn(batcher.clone().run(raft.clone()));
     scrub::offer_repair(&replica);
     spawn(scrub::run(replica.clone(), repair, config.scrub_interval));
-    spawn(stall_guard::run(replica.clone()));
+    spawn(pacemaker::run(raft.clone(), replica.clone(), config.heartbeat, config.election_min));
     spawn(log_loss_check::run(replica.clone(), caller.clone()));
     let watch = LeaderWatch {
         raft: raft.clone(),
@@ -378,7 +380,7 @@ async fn watch_over(
             biased;
             changed = server.changed() => if changed.is_err() { return },
             () = replica.changed.notified() => {}
-            () = tokio::time::sleep(STATUS_INTERVAL) => {}
+            () = replica.rest(STATUS_INTERVAL) => {}
         }
     }
 }

@@ -69,8 +69,9 @@ impl LeaderWatch {
             }
             let Some((vote, leader)) = self.followed().filter(|followed| tried != Some(*followed)) else {
                 tokio::select! {
+                    biased;
                     changed = server.changed() => if changed.is_err() { return },
-                    () = tokio::time::sleep(self.lease) => {}
+                    () = self.replica.rest(self.lease) => {}
                 }
                 continue;
             };
@@ -81,6 +82,8 @@ impl LeaderWatch {
             let found = tokio::select! {
                 biased;
                 () = self.replica.leader_hung_up.notified() => self.after_hang_up(leader).await,
+                // A heartbeat moves the timer below before it wakes the thread.
+                () = self.replica.rest(Duration::from_millis(1)), if explained != Some(last_heard) && silence < quiet => continue,
                 () = tokio::time::sleep(pause) => {
                     if self.replica.stalls.leader_noted() != last_heard || explained == Some(last_heard) {
                         continue;

@@ -16,6 +16,7 @@ pub(crate) mod log_store;
 pub(crate) mod member_silence;
 pub(crate) mod metrics;
 pub(crate) mod ordered_watch;
+pub(crate) mod pacemaker;
 pub(crate) mod peer_client;
 pub(crate) mod peer_server;
 pub(crate) mod sink;

@@ -221,6 +221,9 @@ async fn read_requests(
         let request = request.map_err(|error| CallError::Failed(error.to_string()))?;
         check_term(replica, request.vote)?;
         replica.note_leader(request.vote, request.leader_last);
+        if request.entries.is_empty() {
+            replica.pulse.note_heartbeat(request.vote, replica.runtime.now());
+        }
         if begins_elsewhere(&request, replica) {
             return Err(CallError::Failed("an empty log must begin with this group's snapshot".to_owned()));
         }

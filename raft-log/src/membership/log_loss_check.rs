@@ -23,13 +23,12 @@ pub(crate) async fn run(replica: Arc<Replica>, caller: Caller) {
     loop {
         // In a group of one there is no other voter to ask.
         replica.confirm_complete(None);
-        let pause = if replica.eligibility.may_vote() {
-            IDLE_INTERVAL
+        if replica.eligibility.may_vote() {
+            replica.rest(IDLE_INTERVAL).await;
         } else {
             ask_all(&replica, &caller).await;
-            RETRY_INTERVAL
-        };
-        tokio::time::sleep(pause).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
     }
 }
 

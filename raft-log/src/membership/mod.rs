@@ -8,6 +8,7 @@ pub(crate) mod greeting_limit;
 pub(crate) mod log_loss_check;
 pub(crate) mod members_with_data;
 pub(crate) mod new_group;
+pub(crate) mod pulse;
 pub(crate) mod renewed_lease;
 pub(crate) mod replica;
 pub(crate) mod stall_guard;

@@ -15,6 +15,7 @@ use crate::error::LogError;
 use crate::fatal::Fatal;
 use crate::membership::acked_index::AckedIndex;
 use crate::membership::members_with_data::MembersWithData;
+use crate::membership::pulse::Pulse;
 use crate::membership::renewed_lease::{RenewedLease, Timeouts};
 use crate::membership::stall_guard::StallGuard;
 use crate::membership::vote_eligibility::VoteEligibility;
@@ -61,6 +62,7 @@ pub(crate) struct Replica {
     pub(crate) eligibility: VoteEligibility,
     pub(crate) acked: AckedIndex,
     pub(crate) stalls: StallGuard,
+    pub(crate) pulse: Pulse,
     pub(crate) renewed_lease: RenewedLease,
     pub(crate) members_with_data: MembersWithData,
     pub(crate) commits: Mutex<CommitTimes>,
@@ -136,7 +138,7 @@ impl Replica {
         eligibility: VoteEligibility,
     ) -> io::Result<Self> {
         let background = BackgroundIo::start(&runtime, log.clone(), snapshots.clone())?;
-        let stalls = StallGuard::new(runtime.now());
+        let (stalls, pulse) = (StallGuard::new(runtime.now()), Pulse::new(runtime.now()));
         Ok(Self {
             runtime,
             node,
@@ -155,6 +157,7 @@ impl Replica {
             eligibility,
             acked: AckedIndex::default(),
             stalls,
+            pulse,
             renewed_lease: RenewedLease::default(),
             members_with_data: MembersWithData::default(),
             commits: Mutex::default(),
@@ -169,6 +172,11 @@ impl Replica {
             outcast: Mutex::default(),
             leader_next: AtomicU64::new(0),
         })
+    }
+
+    /// Waits for `pause`, and then until the log's thread wakes for something else.
+    pub(crate) async fn rest(&self, pause: Duration) {
+        self.pulse.after(self.runtime.now(), pause).await;
     }
 
     /// Whether this node belongs to a group, as far as it knows.

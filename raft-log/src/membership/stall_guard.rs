@@ -4,14 +4,11 @@
 //! but are not read yet, while the election timeout has passed. So after a pause of its own a node first waits for the leader's
 //! messages. If none comes for `SILENCE_MAX`, elections go on whatever stalls this node.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::membership::replica::Replica;
-
-/// How often the node checks whether it gets a core.
-const INTERVAL: Duration = Duration::from_millis(20);
+/// How often a node without a leader's heartbeats checks whether it gets a core.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(20);
 /// A check that is this much late shows that the node was stalled.
 const STALL_MIN: Duration = Duration::from_millis(60);
 /// How long the node then waits for the leader: a few heartbeats.
@@ -26,47 +23,40 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 pub(crate) struct StallGuard {
     began: Instant,
     looked: AtomicU64,
-    /// When the log's own task last ran.
-    ran: AtomicU64,
+    /// When the log's own task wants to run next.
+    due: AtomicU64,
     grace_until: AtomicU64,
     /// Until when the node may read messages that came during a pause: reading them may take as long as the pause.
     late_until: AtomicU64,
     leader_noted: AtomicU64,
 }
 
-/// Runs as long as the log does.
-pub(crate) async fn run(replica: Arc<Replica>) {
-    loop {
-        replica.stalls.ran(replica.runtime.now());
-        tokio::time::sleep(INTERVAL).await;
-    }
-}
-
 impl StallGuard {
     pub(crate) fn new(began: Instant) -> Self {
-        let [looked, ran, grace_until, late_until, leader_noted] = [0; 5].map(AtomicU64::new);
-        Self { began, looked, ran, grace_until, late_until, leader_noted }
+        let [looked, due, grace_until, late_until, leader_noted] = [0; 5].map(AtomicU64::new);
+        Self { began, looked, due, grace_until, late_until, leader_noted }
     }
 
     fn since_start(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.began).as_millis() as u64
     }
 
-    fn ran(&self, now: Instant) {
-        self.ran.store(self.since_start(now), Ordering::Relaxed);
+    /// Notes that the log's own task runs, and when it will run again at the latest.
+    pub(crate) fn ran(&self, now: Instant, due: Instant) {
         self.look(now);
+        self.due.store(self.since_start(due), Ordering::Relaxed);
     }
 
     /// How long the log's own tasks have not run: a disk that hangs holds them up.
     pub(crate) fn held_up_for(&self, now: Instant) -> Duration {
-        let ran = self.ran.load(Ordering::Relaxed);
-        Duration::from_millis(self.since_start(now).saturating_sub(ran)).saturating_sub(INTERVAL)
+        Duration::from_millis(self.since_start(now).saturating_sub(self.due.load(Ordering::Relaxed)))
     }
 
     fn look(&self, now: Instant) {
+        let is_late = self.held_up_for(now) > STALL_MIN;
         let now = self.since_start(now);
         let pause = now.saturating_sub(self.looked.swap(now, Ordering::Relaxed));
-        if pause > (INTERVAL + STALL_MIN).as_millis() as u64 {
+        if is_late && pause > (INTERVAL + STALL_MIN).as_millis() as u64 {
             let grace_until = now + GRACE.as_millis() as u64;
             self.grace_until.store(grace_until, Ordering::Relaxed);
             if pause >= LATE_MIN.as_millis() as u64 {
@@ -124,5 +114,17 @@ mod tests {
         (1..40).for_each(|tick| guard.look(at(1790 + tick * 100)));
         assert!(!guard.may_have_missed_leader(at(5700)), "held up all the time, but there is no leader");
         assert!(!guard.may_read_late(at(5700)), "only short pauses for a long time");
+    }
+
+    #[test]
+    fn a_planned_sleep_is_no_stall() {
+        let began = Instant::now();
+        let at = |ms| began + Duration::from_millis(ms);
+        let guard = StallGuard::new(began);
+        guard.ran(at(0), at(120));
+        assert_eq!(guard.held_up_for(at(120)), Duration::ZERO);
+        guard.ran(at(125), at(245));
+        assert!(!guard.may_have_missed_leader(at(130)));
+        assert!(guard.may_have_missed_leader(at(320)));
     }
 }

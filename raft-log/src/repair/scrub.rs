@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How soon the scrub notices that a reader, a consumer above all, met a part of the log that is damaged or unreadable.
-const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
+const NOTICE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs as long as the log does.
 pub(crate) async fn run(replica: Arc<Replica>, repair: Arc<OnlineRepair>, interval: Duration) {
@@ -34,7 +34,7 @@ pub(crate) fn offer_repair(replica: &Replica) {
 async fn mend_for_readers(replica: &Arc<Replica>, repair: &OnlineRepair) {
     let (segments, mut logged) = (replica.log.segments(), None);
     loop {
-        tokio::time::sleep(NOTICE_INTERVAL).await;
+        replica.rest(NOTICE_INTERVAL).await;
         offer_repair(replica);
         let (position, mended) = if let Some(position) = segments.unreadable() {
             (position, repair.refill(replica, position).await.map(drop))
