@@ -40,8 +40,9 @@ def table(results):
     there = results["machine"]
     others = max((row["share_of_others"] for row in results["rows"]), default=0)
     warning = f" Other programs used up to {others:.0%} of the processors meanwhile, and the figures say little." if others > BUSY else ""
+    rate = f", at most {results['rate']:,} messages a second" if results.get("rate") else ""
     lines = [f"{there['cores']} cores ({there['cpu']}), {there['memory_gib']} GiB, {time.strftime('%-d %B %Y', time.gmtime(results['unix_time']))}, "
-             f"{results['seconds']} s for each load.{warning}", "",
+             f"{results['seconds']} s for each load{rate}.{warning}", "",
              f"| | | {' | '.join(f'{name} {version}' for name, version in systems.items())} |", "|---|---|" + "---|" * len(systems)]
     for (mode, title), is_batched in product(TITLES.items(), LOADS):
         rows = {row["system"]: row for row in results["rows"] if (row["servers"], row["is_synced"], row["is_batched"]) == (*mode, is_batched)}

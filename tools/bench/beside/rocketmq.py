@@ -41,6 +41,7 @@ class RocketMQ:
         command = [BINARIES / "mqbench", "run", "--broker", f"127.0.0.1:{brokers.leader(servers).port}", "--size", load.body_bytes,
                    "--producers", load.connections, "--in-flight", load.in_flight // load.batch, "--batch", load.batch,
                    "--warmup", warmup_seconds, "--seconds", load.seconds, "--json", file]
+        command += ["--rate", load.rate] if load.rate else []
         command += [word for server in servers for word in ("--pid", server.process.pid)]
         done = subprocess.run([str(word) for word in command], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
         # It is there also when the broker has refused everything.

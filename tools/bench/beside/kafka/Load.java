@@ -5,6 +5,7 @@ import java.util.Properties;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicIntegerArray;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.locks.LockSupport;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.producer.KafkaProducer;
@@ -14,8 +15,8 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 /**
  * Sends messages with Kafka's own client, and keeps a fixed number of them on their way.
  *
- * <p>{@code Load SERVERS REPLICAS PRODUCERS IN_FLIGHT_EACH BODY_BYTES BATCH WARMUP_SECONDS SECONDS}, where BATCH is {@code alone} or
- * {@code batches}. Prints {@code measuring} when the warm-up is over, and the figures at the end.
+ * <p>{@code Load SERVERS REPLICAS PRODUCERS IN_FLIGHT_EACH BODY_BYTES BATCH WARMUP_SECONDS SECONDS RATE}, where BATCH is {@code alone} or
+ * {@code batches}, and RATE is the most messages a second, or 0. Prints {@code measuring} when the warm-up is over, and the figures at the end.
  */
 public final class Load {
     /** Latencies are counted in steps of so many microseconds, up to ten seconds. */
@@ -23,6 +24,10 @@ public final class Load {
 
     private static final AtomicIntegerArray LATENCIES = new AtomicIntegerArray(1_000_000);
     private static final AtomicLong FAILED = new AtomicLong();
+
+    /** A pause is made up for only as far as this. */
+    private static final long BEHIND_MAX_NS = 100_000_000;
+    private static final AtomicLong DUE_NS = new AtomicLong(System.nanoTime());
 
     private static volatile boolean isMeasuring;
 
@@ -34,6 +39,7 @@ public final class Load {
         byte[] body = new byte[Integer.parseInt(words[4])];
         long warmupMs = 1000 * Long.parseLong(words[6]);
         long ms = 1000 * Long.parseLong(words[7]);
+        int rate = Integer.parseInt(words[8]);
 
         try (Admin admin = Admin.create(Map.of("bootstrap.servers", servers))) {
             while (admin.describeCluster().nodes().get().size() < replicas) {
@@ -52,7 +58,7 @@ public final class Load {
         }
         for (int number = 0; number < producers; number++) {
             var producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer());
-            Thread thread = new Thread(() -> send(producer, inFlight, body));
+            Thread thread = new Thread(() -> send(producer, inFlight, body, rate));
             thread.setDaemon(true);
             thread.start();
         }
@@ -66,10 +72,14 @@ public final class Load {
         Runtime.getRuntime().halt(0);
     }
 
-    private static void send(KafkaProducer<byte[], byte[]> producer, int inFlight, byte[] body) {
+    private static void send(KafkaProducer<byte[], byte[]> producer, int inFlight, byte[] body, int rate) {
         Semaphore room = new Semaphore(inFlight);
         while (true) {
             room.acquireUninterruptibly();
+            if (rate > 0) {
+                long now = System.nanoTime();
+                LockSupport.parkNanos(DUE_NS.updateAndGet(due -> Math.max(due, now - BEHIND_MAX_NS) + 1_000_000_000 / rate) - now);
+            }
             long begin = System.nanoTime();
             producer.send(new ProducerRecord<>("bench", body), (stored, error) -> {
                 room.release();

@@ -1,8 +1,9 @@
 // Publishes messages to a JetStream stream with NATS's own client, and keeps a fixed number of them on their way.
 //
-//	nats SERVERS REPLICAS CONNECTIONS IN_FLIGHT_EACH BODY_BYTES BATCH WARMUP_SECONDS SECONDS
+//	nats SERVERS REPLICAS CONNECTIONS IN_FLIGHT_EACH BODY_BYTES BATCH WARMUP_SECONDS SECONDS RATE
 //
-// BATCH is "alone" or "batches". Prints "measuring" when the warm-up is over, and the figures at the end.
+// BATCH is "alone" or "batches", and RATE is the most messages a second, or 0. Prints "measuring" when the warm-up is over, and
+// the figures at the end.
 package main
 
 import (
@@ -10,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -25,6 +27,9 @@ var (
 	latencies   [1_000_000]atomic.Int64
 	failed      atomic.Int64
 	isMeasuring atomic.Bool
+	rate        = number(9)
+	due         time.Time
+	dueLock     sync.Mutex
 )
 
 func main() {
@@ -92,8 +97,24 @@ func makeStream(servers string, replicas int) {
 	check(err)
 }
 
+// Waits until the next message is due. A pause is made up for only as far as 100 ms.
+func pace() {
+	if rate == 0 {
+		return
+	}
+	dueLock.Lock()
+	if earliest := time.Now().Add(-100 * time.Millisecond); due.Before(earliest) {
+		due = earliest
+	}
+	due = due.Add(time.Second / time.Duration(rate))
+	pause := time.Until(due)
+	dueLock.Unlock()
+	time.Sleep(pause)
+}
+
 func publish(stream jetstream.JetStream, subject string, body []byte) {
 	for {
+		pace()
 		begin := time.Now()
 		_, err := stream.Publish(context.Background(), subject, body)
 		count(begin, err)
@@ -107,6 +128,7 @@ func publishBatches(stream jetstream.JetStream, subject string, body []byte, inF
 	check(err)
 	var begins []time.Time
 	for acknowledged := uint64(0); ; {
+		pace()
 		begins = append(begins, time.Now())
 		place, err := publisher.Add(subject, body)
 		check(err)
