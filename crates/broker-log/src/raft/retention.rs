@@ -23,10 +23,10 @@ pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, O
 
 async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
     let store = replica.store.clone();
-    let RetentionDecision { delete_before, early, writable } =
+    let RetentionDecision { delete_before, early, keeps_spares, .. } =
         replica.runtime.blocking(move || store.decide_retention(asked)).await?;
     let spares_max = match replica.config.get().raft.spare_segments_max {
-        _ if early > 0 || !writable => 0,
+        _ if !keeps_spares => 0,
         // An operator who asks for a deletion wants the space. The next segment would take that of one file anyway.
         max if asked => max.min(1),
         max => max,

@@ -4,6 +4,9 @@
 
 use crate::config::ConfigFault;
 
+/// Spare files go this far below the limits: another store on the same disk would otherwise lose messages while they take space.
+const SPARES_MARGIN_PERCENT: f64 = 10.0;
+
 /// Retention keys of the broker's configuration. Source: RocketMQ 5.3.3 `MessageStoreConfig`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetentionConfig {
@@ -92,6 +95,8 @@ pub struct RetentionDecision {
     pub early: usize,
     /// Take messages.
     pub writable: bool,
+    /// Whether expired files may be kept for reuse.
+    pub keeps_spares: bool,
 }
 
 /// Decides which segments are deleted, and whether the store takes messages.
@@ -103,8 +108,10 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
         || used > f64::from(config.used_percent_max)
         || config.delete_when.contains(&view.hour);
     let writable = used <= f64::from(config.used_percent_refused);
+    let limit = config.used_percent_forced.min(config.used_percent_refused);
+    let keeps_spares = used + SPARES_MARGIN_PERCENT <= f64::from(limit);
     if !due {
-        return RetentionDecision { delete_before: None, early: 0, writable };
+        return RetentionDecision { delete_before: None, early: 0, writable, keeps_spares };
     }
     let reserved = i64::try_from(config.reserved_hours.saturating_mul(3_600_000)).unwrap_or(i64::MAX);
     let first = view.segments.first().map_or(0, |segment| segment.0);
@@ -119,7 +126,7 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
         delete_before = Some(pair[1].0);
         early += usize::from(!is_expired(pair));
     }
-    RetentionDecision { delete_before, early, writable }
+    RetentionDecision { delete_before, early, writable, keeps_spares }
 }
 
 #[cfg(test)]
@@ -147,6 +154,26 @@ mod tests {
         };
         let decision = decide(&RetentionConfig::default(), view);
         (decision.delete_before, decision.writable)
+    }
+
+    #[test]
+    fn spare_files_go_long_before_any_store_on_the_disk_deletes_early_or_refuses() {
+        let keeps_spares = |used_ratio, used_percent_refused| {
+            let config = RetentionConfig { used_percent_refused, ..RetentionConfig::default() };
+            let (now, excess_bytes, keep_from) = (NOW, 0, u64::MAX);
+            let view = RetentionView {
+                now,
+                hour: 9,
+                used_ratio,
+                excess_bytes,
+                asked: false,
+                segments: &[],
+                keep_from,
+            };
+            decide(&config, view).keeps_spares
+        };
+        assert!(keeps_spares(0.74, 90) && !keeps_spares(0.76, 90));
+        assert!(keeps_spares(0.49, 60) && !keeps_spares(0.51, 60));
     }
 
     #[test]
@@ -262,7 +289,7 @@ mod tests {
         };
         assert_eq!(
             decide(&config, view),
-            RetentionDecision { delete_before: None, early: 0, writable: false }
+            RetentionDecision { delete_before: None, early: 0, writable: false, keeps_spares: false }
         );
     }
 }
