@@ -35,7 +35,7 @@ pub(super) struct Spares {
 }
 
 #[derive(Debug)]
-struct Spare {
+pub(super) struct Spare {
     path: PathBuf,
     /// What it was: readers may still hold this.
     segment: Arc<Segment>,
@@ -75,20 +75,26 @@ impl Segments {
         files.into_iter().for_each(|spare| self.remove_spare(spare));
     }
 
-    /// Renames a dropped segment to a spare file, if another one is wanted. The caller holds `naming` until it has synced the
-    /// directory: before that, a power cut could bring the old name back.
-    pub(super) fn keep_as_spare(&self, start: u64, segment: &Arc<Segment>) -> bool {
-        let mut spares = self.spares.lock();
+    /// Renames a dropped segment to a spare file, if another one is wanted besides `renamed` others.
+    pub(super) fn rename_to_spare(
+        &self,
+        start: u64,
+        segment: &Arc<Segment>,
+        renamed: usize,
+    ) -> Option<Spare> {
+        let spares = self.spares.lock();
         let path = Segment::named(&spares.directory, start).path;
         // The rename fails where the segments have a file system of their own.
-        let is_kept = spares.files.len() < spares.max
+        let is_kept = spares.files.len() + renamed < spares.max
             && segment.file(&*self.disk).is_ok()
             && self.disk.create_dir_all(&spares.directory).is_ok()
             && self.disk.rename(&segment.path, &path).is_ok();
-        if is_kept {
-            spares.files.push_back(Spare { path, segment: segment.clone() });
-        }
-        is_kept
+        is_kept.then(|| Spare { path, segment: segment.clone() })
+    }
+
+    /// Allows the reuse of files whose old names are durably gone.
+    pub(super) fn add_spares(&self, renamed: Vec<Spare>) {
+        self.spares.lock().files.extend(renamed);
     }
 
     /// Gives a spare file the name of the segment at `start`. The caller syncs the directory.

@@ -43,6 +43,17 @@ fn is_next_reused(segments: &Segments) -> bool {
 }
 
 #[test]
+fn a_file_is_not_reused_while_a_power_cut_could_bring_its_old_name_back() {
+    let disk = MemDisk::new();
+    let segments = in_memory(&disk, 0);
+    write(&segments, 3 * SEGMENT_BYTES, &[1]);
+    segments.keep_spares(1);
+    disk.fail_sync_dir(1);
+    assert!(segments.drop_before(3 * SEGMENT_BYTES).is_err());
+    assert!(!is_next_reused(&segments));
+}
+
+#[test]
 fn dropped_segments_are_reused_up_to_the_limit() {
     let segments = in_memory(&MemDisk::new(), 1);
     assert_eq!(spare_files(&segments), 1);

@@ -37,7 +37,7 @@ impl Segments {
     /// for readers that hold them.
     pub fn drop_before(&self, position: u64) -> Result<Vec<u64>, DiskError> {
         let _naming = self.naming.lock();
-        let (mut starts, mut open) = (Vec::new(), Vec::new());
+        let (mut starts, mut open, mut spares) = (Vec::new(), Vec::new(), Vec::new());
         let places = self
             .dropped
             .lock()
@@ -46,7 +46,8 @@ impl Segments {
         while let Some((start, first)) = self.take_first_before(position) {
             self.is_readable_again(start);
             starts.push(start);
-            if self.keep_as_spare(start, &first) {
+            if let Some(spare) = self.rename_to_spare(start, &first, spares.len()) {
+                spares.push(spare);
                 continue;
             }
             let will_wait = open.len() < places && first.file(&*self.disk).is_ok();
@@ -59,6 +60,7 @@ impl Segments {
         // Before this sync a power cut could bring a name back, and its file must then be whole.
         self.sync_directory()?;
         self.release_later(open);
+        self.add_spares(spares);
         Ok(starts)
     }
 
