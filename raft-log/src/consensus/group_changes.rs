@@ -145,8 +145,9 @@ impl GroupChanges {
             }
             // openraft does not come back to a purge that it put off as a leader. It reads no entry of a purge that it has
             // scheduled, in a later term either, so a former leader completes the purge itself.
-            let leads = self.0.with_raft_state(|state| state.server_state.is_leader()).await;
-            if is_covered && !leads.map_err(refused)? {
+            let leads = self.0.with_raft_state(|state| state.server_state.is_leader());
+            // openraft does not answer while it waits for a full disk.
+            if is_covered && let Ok(Ok(false)) = tokio::time::timeout(PURGE_INTERVAL, leads).await {
                 return Ok(replica.log.purge(upto)?);
             }
         }
