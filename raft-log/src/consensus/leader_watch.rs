@@ -98,6 +98,7 @@ impl LeaderWatch {
                     tracing::info!(
                         "the process of the leader, node {leader}, has exited; starting an election"
                     );
+                    self.replica.stalls.note_leader_dead(self.replica.runtime.now());
                     self.give_up_lease(vote, leader).await;
                 }
                 Found::Silent => {

@@ -65,6 +65,12 @@ impl StallGuard {
         }
     }
 
+    /// Notes that the leader's process is gone, so no stall so far has hidden its messages.
+    pub(crate) fn note_leader_dead(&self, now: Instant) {
+        self.look(now);
+        self.grace_until.store(0, Ordering::Relaxed);
+    }
+
     /// Notes a leader's message.
     pub(crate) fn note_leader(&self, now: Instant) {
         self.leader_noted.store(self.since_start(now), Ordering::Relaxed);
@@ -126,5 +132,15 @@ mod tests {
         guard.ran(at(125), at(245));
         assert!(!guard.may_have_missed_leader(at(130)));
         assert!(guard.may_have_missed_leader(at(320)));
+    }
+
+    #[test]
+    fn a_stalled_node_does_not_wait_for_a_leader_that_it_found_dead() {
+        let began = Instant::now();
+        let at = |ms| began + Duration::from_millis(ms);
+        let guard = StallGuard::new(began);
+        guard.note_leader_dead(at(500));
+        assert!(!guard.may_have_missed_leader(at(501)));
+        assert!(guard.may_have_missed_leader(at(900)), "stalled again");
     }
 }
