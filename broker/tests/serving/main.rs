@@ -38,6 +38,7 @@ mod rocketmq_timers;
 mod sends;
 mod simulated;
 mod slave_tables;
+mod spare_segments;
 mod static_topics;
 mod stores;
 mod support;

@@ -54,6 +54,17 @@ fn a_file_is_not_reused_while_a_power_cut_could_bring_its_old_name_back() {
 }
 
 #[test]
+fn a_spare_file_that_was_removed_by_hand_makes_room_for_another() {
+    let disk = MemDisk::new();
+    let segments = in_memory(&disk, 1);
+    disk.remove("/log.spare/00000000000000000000".as_ref()).unwrap();
+    assert_eq!(segments.keep_spares(1), 1);
+    assert!(!is_next_reused(&segments));
+    segments.drop_before(3 * SEGMENT_BYTES).unwrap();
+    assert!(is_next_reused(&segments));
+}
+
+#[test]
 fn dropped_segments_are_reused_up_to_the_limit() {
     let segments = in_memory(&MemDisk::new(), 1);
     assert_eq!(spare_files(&segments), 1);
