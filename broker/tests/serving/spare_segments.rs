@@ -35,7 +35,7 @@ async fn a_replica_that_stops_leaves_no_spare_files() {
 
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_fills_suddenly_loses_no_unexpired_message_before_other_stores_have_checked_it() {
-    let trio = Trio::start(&[SEGMENTS]).await;
+    let trio = Trio::start(&[SEGMENTS, ("diskSpaceCleanForciblyRatio", "85")]).await;
     let leader = fill(&trio).await;
     let (disk, began) = (trio.disk(leader), Instant::now());
     disk.set_capacity(Some(disk.space("/".as_ref()).unwrap().used * 100 / 87));
