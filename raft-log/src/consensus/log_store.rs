@@ -133,6 +133,7 @@ impl RaftLogStorage<Types> for LogStore {
             replica: self.replica.clone(),
             repair: self.repair.clone(),
             throttle: CatchUpThrottle::default(),
+            sent_end: 0,
         }
     }
 
@@ -187,6 +188,8 @@ pub(crate) struct LogReader {
     repair: Arc<OnlineRepair>,
     /// Limits how fast a follower gets what it lacks, when this reader serves one.
     throttle: CatchUpThrottle,
+    /// The index behind the entries that this reader has read for a follower.
+    sent_end: u64,
 }
 
 impl LogReader {
@@ -261,7 +264,12 @@ impl RaftLogReader<Types> for LogReader {
             }
         };
         let end = if self.replica.is_only_voter() { end.min(self.durable_end().await?) } else { end };
+        // The follower may have rejected these entries because they are damaged. It would do so again.
+        if start < self.sent_end {
+            self.replica.log.doubt_entries();
+        }
         let entries = self.read(start..end, bytes_max).await?;
+        self.sent_end = start + entries.len() as u64;
         self.throttle.sent(entries.iter().map(LogEntry::stored_bytes).sum());
         Ok(entries)
     }

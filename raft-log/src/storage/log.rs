@@ -10,6 +10,7 @@ mod opening;
 use std::io::IoSlice;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use disk::{Bug, Disk, Segments, planted};
@@ -30,7 +31,7 @@ use crate::storage::vote::{Vote, VoteFile};
 
 pub(crate) use opening::{Opening, position_of};
 
-/// The newest part of the log is read without checking it again.
+/// The newest part of the log is read without checking it again, until there is a reason for doubt.
 const UNCHECKED_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A log.
@@ -48,6 +49,8 @@ pub(crate) struct Log {
     /// The log's durable end, for the next start.
     pub(super) durable_mark: Arc<Mutex<SlotFile>>,
     pub(super) tail: RwLock<Tail>,
+    /// Entries before this position are checked when they are read, however new they are.
+    doubted_below: AtomicU64,
     pub(super) flusher: Flusher,
     pub(super) checkpoints: RecoveryCheckpoints,
     /// The machine went down while the log ran in ASYNC_FLUSH, and may have lost entries that were acknowledged.
@@ -137,7 +140,8 @@ impl Log {
         if start >= end {
             return Ok(entries);
         }
-        let checked_below = tail.end.saturating_sub(UNCHECKED_BYTES.min(self.segments.segment_bytes()));
+        let newest_from = tail.end.saturating_sub(UNCHECKED_BYTES.min(self.segments.segment_bytes()));
+        let checked_below = newest_from.max(self.doubted_below.load(Ordering::Relaxed));
         let (mut index, mut position) =
             tail.index.floor(start).ok_or_else(|| self.damaged(&tail, tail.first_position))?;
         let mut bytes_left = bytes_max;
@@ -161,6 +165,11 @@ impl Log {
             index += 1;
         }
         Ok(entries)
+    }
+
+    /// Makes later reads check all entries that the log has now.
+    pub(crate) fn doubt_entries(&self) {
+        self.doubted_below.store(self.end(), Ordering::Relaxed);
     }
 
     /// About how many bytes lie between the entry `index` and the end of the log, and that end.

@@ -1,5 +1,6 @@
 //! Disks that return other bytes than were written, while the log runs.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use raft_log::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, FlushMode};
@@ -58,18 +59,29 @@ async fn the_lost_end_of_a_segment_is_repaired_under_a_running_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_leader_repairs_what_it_is_about_to_send() {
+    follower_catches_up_past_damage(|missed| missed.start + 3000).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_leader_repairs_its_newest_entry_when_a_follower_rejects_it() {
+    follower_catches_up_past_damage(|missed| missed.end - 10).await;
+}
+
+/// The leader's disk damages one position of the part of the log that a follower has missed.
+async fn follower_catches_up_past_damage(position: impl Fn(Range<u64>) -> u64) {
     let mut group = Group::formed(3, &sync()).await;
     group.write_many(0, 20, 500).await;
     group.converge().await;
     let leader = group.leader().await;
     let behind = leader % 3 + 1;
     group.replica(behind).kill();
-    let damaged = group.replicas[&leader].log().applied().1 + 3000;
+    let start = group.replicas[&leader].log().applied().1;
     group.write_many(100, 500, 500).await;
     group.converge().await;
     assert_eq!(group.leader().await, leader);
     group.replicas[&leader].log().flush().unwrap();
-    group.replicas[&leader].damage(damaged);
+    let end = group.replicas[&leader].log().applied().1;
+    group.replicas[&leader].damage(position(start..end));
     group.replica(behind).start().await;
     group.converge().await;
     group.assert_identical();

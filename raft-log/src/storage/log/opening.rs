@@ -103,6 +103,7 @@ impl Log {
             committed: Mutex::new((committed_file, None)),
             durable_mark,
             tail: RwLock::new(tail),
+            doubted_below: 0.into(),
             flusher,
             checkpoints,
             lost_power,
