@@ -23,7 +23,7 @@ pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, O
 
 async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
     let store = replica.store.clone();
-    let RetentionDecision { mut delete_before, mut early, keeps_spares, .. } =
+    let RetentionDecision { delete_before, early, keeps_spares, .. } =
         replica.runtime.blocking(move || store.decide_retention(asked)).await?;
     let spares_max = match replica.config.get().raft.spare_segments_max {
         _ if !keeps_spares => 0,
@@ -32,13 +32,7 @@ async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, Ope
         max => max,
     };
     let segments = Arc::clone(&replica.segments);
-    let has_kept_spares = replica.runtime.blocking(move || segments.keep_spares(spares_max)).await > 0;
-    if has_kept_spares && early > 0 {
-        // The disk has filled since the last check. Other replicas on it delete their spare files before the next one.
-        let unexpired = std::mem::take(&mut early) as u64 * replica.segments.segment_bytes();
-        delete_before =
-            delete_before.map(|end| end - unexpired).filter(|end| *end > replica.segments.start());
-    }
+    replica.runtime.blocking(move || segments.keep_spares(spares_max)).await;
     let Some(position) = delete_before.max(replica.log.deleted_elsewhere()) else { return Ok(0) };
     let (applier, reserve) = (Arc::clone(&replica.applier), Arc::clone(&replica.reserve));
     let start = replica.segments.start();

@@ -56,19 +56,19 @@ impl Spares {
 
 impl Segments {
     /// Keeps the files of up to `max` dropped segments for reuse, and removes those beyond that. Only for a log whose entries name
-    /// their own position under their checksum. Returns the previous `max`.
-    pub fn keep_spares(&self, max: usize) -> usize {
+    /// their own position under their checksum.
+    pub fn keep_spares(&self, max: usize) {
         let _naming = self.naming.lock();
-        let (previous, surplus) = {
+        let surplus = {
             let mut spares = self.spares.lock();
             // A file that an operator has removed takes space as long as it is open.
             spares.files.retain(|spare| self.disk.exists(&spare.path));
             let kept =
                 if std::mem::take(&mut spares.are_left_over) { 0 } else { max.min(spares.files.len()) };
-            (std::mem::replace(&mut spares.max, max), spares.files.split_off(kept))
+            spares.max = max;
+            spares.files.split_off(kept)
         };
         surplus.into_iter().for_each(|spare| self.remove_spare(spare));
-        previous
     }
 
     /// Removes all spare files.

@@ -58,7 +58,7 @@ fn a_spare_file_that_was_removed_by_hand_makes_room_for_another() {
     let disk = MemDisk::new();
     let segments = in_memory(&disk, 1);
     disk.remove("/log.spare/00000000000000000000".as_ref()).unwrap();
-    assert_eq!(segments.keep_spares(1), 1);
+    segments.keep_spares(1);
     assert!(!is_next_reused(&segments));
     segments.drop_before(3 * SEGMENT_BYTES).unwrap();
     assert!(is_next_reused(&segments));

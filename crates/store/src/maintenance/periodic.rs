@@ -15,7 +15,7 @@ use disk::{GroupFlush, Space};
 use parking_lot::Mutex;
 
 use super::moment::Moment;
-use super::retention::{RetentionDecision, RetentionView, decide};
+use super::retention::{RetentionDecision, RetentionView, Shortage, decide};
 use crate::commit_log::store_times::SetBacks;
 use crate::consume_queue::{ConsumeQueue, EncodedEnds, Holding, QueueEndsFile};
 use crate::error::{StoreError, unless_full};
@@ -68,6 +68,7 @@ pub(crate) struct Maintenance {
     /// Damaged queues that are being built again.
     rebuild: Mutex<Option<QueueRebuild>>,
     is_close_short: AtomicBool,
+    shortage: Mutex<Shortage>,
 }
 
 impl Maintenance {
@@ -85,6 +86,7 @@ impl Maintenance {
             turn: AtomicUsize::new(0),
             rebuild: Mutex::default(),
             is_close_short: AtomicBool::new(false),
+            shortage: Mutex::default(),
         }
     }
 
@@ -373,11 +375,13 @@ impl Maintenance {
         // The owner of a log stores a checkpoint before it deletes.
         let covered = if self.flush.is_some() { self.covered() } else { u64::MAX };
         let uploaded = state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.keep_from());
+        let (used_ratio, interval) = (space.used_ratio(), state.config.clean_interval);
+        let is_lasting = self.shortage.lock().note(&retention, used_ratio, state.now(), interval);
         let view = RetentionView {
             now: state.hooks.runtime.unix_ms(),
             hour: state.hooks.runtime.clock().hour(),
-            used_ratio: space.used_ratio(),
-            excess_bytes: space.above(retention.used_percent_forced),
+            used_ratio,
+            excess_bytes: if is_lasting { space.above(retention.used_percent_forced) } else { 0 },
             asked,
             segments: &segments,
             keep_from: state.applied().min(covered).min(uploaded),

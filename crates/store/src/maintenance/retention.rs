@@ -2,6 +2,8 @@
 //!
 //! The maintenance calls this each time it checks the disk's free space, and deletes accordingly.
 
+use std::time::{Duration, Instant};
+
 use crate::config::ConfigFault;
 
 /// Spare files go this far below the limits: another store on the same disk would otherwise lose messages while they take space.
@@ -65,6 +67,40 @@ impl RetentionConfig {
         }
         faults
     }
+
+    /// Whether a disk that is so full has room for spare files.
+    fn has_room_for_spares(&self, used_ratio: f64) -> bool {
+        let limit = self.used_percent_forced.min(self.used_percent_refused);
+        used_ratio * 100.0 + SPARES_MARGIN_PERCENT <= f64::from(limit)
+    }
+}
+
+/// Since when the disk has been short of space.
+///
+/// Other stores on the disk delete their expired segments and spare files at their next check. Until then this one deletes nothing that
+/// has not expired. A disk that stays nearly full waits only once, because no store keeps such files on it.
+#[derive(Debug, Default)]
+pub(crate) struct Shortage {
+    since: Option<Instant>,
+}
+
+impl Shortage {
+    /// Notes a check of the disk. Returns whether a shortage has lasted for one `interval` between two checks.
+    pub(crate) fn note(
+        &mut self,
+        config: &RetentionConfig,
+        used_ratio: f64,
+        now: Instant,
+        interval: Duration,
+    ) -> bool {
+        if used_ratio * 100.0 > f64::from(config.used_percent_forced) {
+            self.since.get_or_insert(now);
+        } else if config.has_room_for_spares(used_ratio) {
+            self.since = None;
+        }
+        // The next check counts although it may come a little early.
+        self.since.is_some_and(|since| now.saturating_duration_since(since) >= interval - interval / 20)
+    }
 }
 
 /// The input of the decision.
@@ -76,7 +112,7 @@ pub(crate) struct RetentionView<'a> {
     pub hour: u8,
     /// The used part of the disk, 0.0 to 1.0.
     pub used_ratio: f64,
-    /// Bytes that must go until the used part is no more than `used_percent_forced`.
+    /// Bytes that must go until the used part is no more than `used_percent_forced`; 0 while the [`Shortage`] is new.
     pub excess_bytes: u64,
     /// An operator asked for a deletion now (`DELETE_EXPIRED_COMMITLOG`).
     pub asked: bool,
@@ -108,8 +144,7 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
         || used > f64::from(config.used_percent_max)
         || config.delete_when.contains(&view.hour);
     let writable = used <= f64::from(config.used_percent_refused);
-    let limit = config.used_percent_forced.min(config.used_percent_refused);
-    let keeps_spares = used + SPARES_MARGIN_PERCENT <= f64::from(limit);
+    let keeps_spares = config.has_room_for_spares(view.used_ratio);
     if !due {
         return RetentionDecision { delete_before: None, early: 0, writable, keeps_spares };
     }
@@ -174,6 +209,26 @@ mod tests {
         };
         assert!(keeps_spares(0.74, 90) && !keeps_spares(0.76, 90));
         assert!(keeps_spares(0.49, 60) && !keeps_spares(0.51, 60));
+    }
+
+    #[test]
+    fn a_shortage_counts_after_one_interval_and_until_spare_files_may_return() {
+        let (config, began, mut shortage) = (RetentionConfig::default(), Instant::now(), Shortage::default());
+        // ms since the first check, used part of the disk => the shortage has lasted
+        for (ms, used_ratio, has_lasted) in [
+            (0, 0.80, false),
+            (10_000, 0.88, false),
+            (11_500, 0.88, false),
+            (19_990, 0.88, true),
+            (30_000, 0.80, true),
+            (40_000, 0.86, true),
+            (50_000, 0.74, false),
+            (60_000, 0.99, false),
+            (70_000, 0.99, true),
+        ] {
+            let (now, interval) = (began + Duration::from_millis(ms), Duration::from_secs(10));
+            assert_eq!(shortage.note(&config, used_ratio, now, interval), has_lasted, "at {ms} ms");
+        }
     }
 
     #[test]

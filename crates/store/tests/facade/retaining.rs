@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use disk::Disk;
 use protocol::message::MessageView;
@@ -171,6 +172,17 @@ fn a_nearly_full_disk_deletes_what_has_not_expired() {
     assert!(rig.store().clean(false).unwrap() > 0);
     assert!(!rig.store().is_disk_full());
     assert_eq!(rig.send("T", 0, b"goes on").queue_offset, 150);
+}
+
+#[test]
+fn a_disk_that_has_just_filled_loses_only_expired_segments_also_at_an_operators_request() {
+    let mut rig = filled();
+    rig.config.clean_interval = Duration::from_secs(3_600);
+    rig.restart();
+    rig.disk.set_capacity(Some(rig.disk.space("/store".as_ref()).unwrap().used * 100 / 87));
+    assert_eq!([false, true, false].map(|asked| rig.store().clean(asked).unwrap()), [0; 3]);
+    expire(&rig);
+    assert!(rig.store().clean(false).unwrap() > 0);
 }
 
 #[test]

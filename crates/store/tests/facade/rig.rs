@@ -72,6 +72,7 @@ impl Rig {
         config.index_run_max = 64;
         config.flush = flush;
         config.maintenance_paused = true;
+        config.clean_interval = Duration::ZERO;
         config.retention.delete_when = vec![4];
         Self::with(config)
     }
