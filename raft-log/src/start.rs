@@ -26,7 +26,7 @@ use crate::consensus::peer_client::PeerClients;
 use crate::consensus::peer_server;
 use crate::consensus::sink::{ApplySink, Restore};
 use crate::consensus::state_machine::StateMachine;
-use crate::consensus::types::{RaftHandle, Types};
+use crate::consensus::types::RaftHandle;
 use crate::error::LogError;
 use crate::membership::members_with_data::MembersWithData;
 use crate::membership::replica::Replica;
@@ -35,7 +35,7 @@ use crate::membership::{admission, log_loss_check};
 use crate::net::handshake::Caller;
 use crate::repair::online_repair::OnlineRepair;
 use crate::repair::scrub;
-use crate::status::{Role, Status};
+use crate::status::Status;
 use crate::storage::log::{Log, Opening, Reset};
 use crate::storage::manifest::ManifestFile;
 use crate::storage::recovery::{Start, Verified, verify};
@@ -339,11 +339,11 @@ async fn watch_over(
     let mut may_elect = replica.eligibility.may_vote();
     raft.runtime_config().elect(may_elect);
     let mut silence = MemberSilence::default();
+    let mut has_ended = false;
     loop {
         let (mut status, heard, failure) = {
             let metrics = metrics.borrow_watched();
-            let failure = metrics.running_state.as_ref().err().map(ToString::to_string);
-            (translate(&metrics, &replica), heard(&metrics), failure)
+            (translate(&metrics, &replica), heard(&metrics), metrics.running_state.clone().err())
         };
         for change in silence.judge(&mut status, &heard, replica.node, replica.runtime.now()) {
             tracing::warn!("{change}");
@@ -368,17 +368,15 @@ async fn watch_over(
             tracing::info!("{change}");
         }
         publish.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
-        if let Some(text) = failure
-            && status.role == Role::Stopped
-        {
-            if text != openraft::error::Fatal::<Types>::Stopped.to_string() {
-                replica.fatal.stop(&LogError::Raft(text));
-            }
-            return;
+        match failure {
+            None if !has_ended => {}
+            None | Some(openraft::error::Fatal::Stopped) => return,
+            Some(failure) => return replica.fatal.stop(&LogError::Raft(failure.to_string())),
         }
         tokio::select! {
             biased;
-            changed = server.changed() => if changed.is_err() { return },
+            // openraft closes this channel without a word. Its last metrics say why it ended.
+            changed = server.changed() => has_ended = changed.is_err(),
             () = replica.changed.notified() => {}
             () = replica.rest(STATUS_INTERVAL) => {}
         }
