@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use disk::{Bug, planted};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -20,8 +20,8 @@ use crate::consensus::flush_callbacks::FlushCallbacks;
 use crate::consensus::types::{LogEntry, LogId, Payload, RaftVote, Types};
 use crate::error::{GroupError, LogError};
 use crate::membership::replica::Replica;
-use crate::repair::online_repair::OnlineRepair;
-use crate::repair::until_repaired;
+use crate::repair::online_repair::{OnlineRepair, committed_end};
+use crate::repair::{ASK_AGAIN, REPAIRED_WITHIN, until_repaired};
 use crate::storage::entry::NewEntry;
 use crate::storage::entry_header::EntryId;
 use crate::storage::log::Log;
@@ -134,6 +134,7 @@ impl RaftLogStorage<Types> for LogStore {
             repair: self.repair.clone(),
             throttle: CatchUpThrottle::default(),
             sent_end: 0,
+            damage: None,
         }
     }
 
@@ -190,6 +191,8 @@ pub(crate) struct LogReader {
     throttle: CatchUpThrottle,
     /// The index behind the entries that this reader has read for a follower.
     sent_end: u64,
+    /// The position of the last damaged entry that the follower needed, and when it was found.
+    damage: Option<(u64, Instant)>,
 }
 
 impl LogReader {
@@ -206,11 +209,11 @@ impl LogReader {
     }
 
     /// Reads entries. A damaged entry is first repaired from another member. If no member can do that within a minute, the log stops.
-    async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
+    async fn read(&self, range: Range<u64>) -> io::Result<Vec<LogEntry>> {
         let log = &self.replica.log;
         let mut repaired = None;
         loop {
-            let error = match log.read(range.clone(), bytes_max, LogEntry::try_from) {
+            let error = match log.read(range.clone(), usize::MAX, LogEntry::try_from) {
                 Ok(entries) => return Ok(entries),
                 Err(error) => error,
             };
@@ -225,12 +228,54 @@ impl LogReader {
             let is_deleted = |error: &GroupError| matches!(error, GroupError::Deleted { .. });
             let attempt = || self.repair.repair(&self.replica, position);
             if let Err(failed) = until_repaired(&self.replica.runtime, is_deleted, attempt).await {
-                // The next start finds the damage, and repairs it before openraft reads.
-                let _damaged = log.read_whole_after_damage::<()>(Err(error));
-                return Err(io::Error::other(failed));
+                return Err(self.give_up(error, &failed));
             }
             repaired = Some(position);
         }
+    }
+
+    /// Reads entries for a follower. If one is damaged, this tries to repair it and returns none: openraft asks again, and the leader
+    /// serves meanwhile. The log stops only if no member can ever have the entry, so that another one leads.
+    async fn read_for_follower(&mut self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
+        let replica = &self.replica;
+        let error = match replica.log.read(range, bytes_max, LogEntry::try_from) {
+            Ok(entries) => return Ok(entries),
+            Err(error) => error,
+        };
+        let (LogError::Damaged { position, .. } | LogError::EntryChecksum { position, .. }) = error else {
+            return Err(error.into_io());
+        };
+        let known_since = self.damage.filter(|(known, _)| *known == position).map(|(_, since)| since);
+        if known_since.is_some() {
+            tokio::time::sleep(ASK_AGAIN).await;
+        } else {
+            self.damage = Some((position, replica.runtime.now()));
+        }
+        // Other members may have another entry in the place of one that is not committed.
+        let is_committed = position < committed_end(replica);
+        let repaired = if is_committed {
+            self.repair.repair(replica, position).await
+        } else {
+            Err(GroupError::Refused("the entry is not committed".to_owned()))
+        };
+        let Err(failed) = repaired else { return Ok(Vec::new()) };
+        let is_overdue = known_since.is_some_and(|since| replica.runtime.now() > since + REPAIRED_WITHIN);
+        if matches!(failed, GroupError::Deleted { .. }) || (is_overdue && !is_committed) {
+            return Err(self.give_up(error, &failed));
+        }
+        if known_since.is_none() {
+            tracing::error!(%error, %failed, "a follower needs a corrupt entry that is not repaired yet. Check this disk");
+        }
+        Ok(Vec::new())
+    }
+
+    /// The error that stops the log. The next start finds the damage, and repairs it before openraft reads.
+    fn give_up(&self, damage: LogError, failed: &GroupError) -> io::Error {
+        let text = format!(
+            "{damage}, and its repair failed: {failed}. Check this disk, and start the replica again"
+        );
+        let _damaged = self.replica.log.read_whole_after_damage::<()>(Err(damage));
+        io::Error::other(text)
     }
 }
 
@@ -249,7 +294,7 @@ impl RaftLogReader<Types> for LogReader {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
-        self.read(start..end, usize::MAX).await
+        self.read(start..end).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
@@ -268,7 +313,7 @@ impl RaftLogReader<Types> for LogReader {
         if start < self.sent_end {
             self.replica.log.doubt_entries();
         }
-        let entries = self.read(start..end, bytes_max).await?;
+        let entries = self.read_for_follower(start..end, bytes_max).await?;
         self.sent_end = start + entries.len() as u64;
         self.throttle.sent(entries.iter().map(LogEntry::stored_bytes).sum());
         Ok(entries)

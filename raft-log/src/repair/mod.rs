@@ -14,8 +14,8 @@ pub(crate) mod scrub;
 
 /// How long the other members are asked for what is damaged here, and how often: after a failure of the whole group they may be
 /// starting too.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+pub(crate) const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(500);
 
 /// Repeats an attempt to repair a log until it succeeds, or fails with an error that `is_final`, or has failed for a minute.
 pub async fn until_repaired<T, F: Future<Output = Result<T, GroupError>>>(

@@ -147,7 +147,7 @@ async fn fetch_entries(
 }
 
 /// How far the log is known to be committed. A start that replays it has applied less.
-fn committed_end(replica: &Replica) -> u64 {
+pub(crate) fn committed_end(replica: &Replica) -> u64 {
     let last = replica.log.committed().and_then(|id| replica.log.header(id.index).ok().flatten());
     last.map_or(0, |last| last.position + u64::from(last.total)).max(replica.applied.position())
 }

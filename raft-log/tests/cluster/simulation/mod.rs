@@ -4,6 +4,7 @@ mod expired_damage;
 mod founding;
 mod leadership;
 mod snapshots;
+mod unrepaired_damage;
 mod world;
 
 use raft_log::FlushMode;

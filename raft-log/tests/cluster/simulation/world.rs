@@ -73,6 +73,8 @@ pub struct Simulation {
     flush: FlushMode,
     began: Instant,
     pub history: Arc<Mutex<String>>,
+    /// The errors with which logs have asked to end their process.
+    pub fatal: Arc<Mutex<BTreeMap<u64, String>>>,
     pub disks: BTreeMap<u64, MemDisk>,
     pub logs: BTreeMap<u64, RaftLog>,
 }
@@ -139,6 +141,7 @@ impl Simulation {
             flush,
             began: Instant::now(),
             history: Arc::default(),
+            fatal: Arc::default(),
             disks: NODES.map(|node| (node, MemDisk::new())).collect(),
             logs: BTreeMap::new(),
         }
@@ -149,12 +152,14 @@ impl Simulation {
     }
 
     pub fn config(&self, node: u64) -> RaftLogConfig {
+        let errors = self.fatal.clone();
+        let fatal = Fatal::new(move |error| drop(errors.lock().unwrap().insert(node, error.to_string())));
         RaftLogConfig {
             runtime: self.runtime.clone(),
             network: Network::Memory { network: self.network.clone(), host: host(node) },
             batch_bytes_max: 4096,
             proposal_bytes_max: 4096,
-            ..RaftLogConfig::new("g", node, address(node), "/raft".into(), self.flush, Fatal::new(|_| {}))
+            ..RaftLogConfig::new("g", node, address(node), "/raft".into(), self.flush, fatal)
         }
     }
 

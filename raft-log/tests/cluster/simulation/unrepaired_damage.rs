@@ -1,0 +1,67 @@
+//! The leader's disk damages an entry that a follower needs, and no other member can repair it.
+
+use std::path::Path;
+use std::time::Duration;
+
+use raft_log::FlushMode;
+use tokio::time::{sleep, timeout};
+
+use super::world::{Simulation, paused_runtime};
+
+/// A leader reads the entries for a member that is down at most so long before it sends them.
+const READ_AHEAD: Duration = Duration::from_secs(5);
+
+/// A group with its leader and both followers.
+async fn group() -> (Simulation, u64, [u64; 2]) {
+    let simulation = Simulation::formed(7, FlushMode::Sync).await;
+    simulation.write(3).await;
+    simulation.converge().await;
+    let leader = simulation.leader().await;
+    (simulation, leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
+}
+
+/// Flips a bit in the first segment.
+fn damage(simulation: &Simulation, node: u64, position: u64) {
+    simulation.disks[&node].damage(Path::new("/commitlog/00000000000000000000"), position);
+}
+
+#[test]
+fn a_leader_waits_for_the_member_that_has_a_committed_entry() {
+    paused_runtime().block_on(async {
+        let (mut simulation, leader, [behind, holder]) = group().await;
+        simulation.crash(behind).await;
+        simulation.write(3).await;
+        simulation.converge().await;
+        simulation.crash(holder).await;
+        damage(&simulation, leader, simulation.logs[&leader].applied().1 - 10);
+        sleep(READ_AHEAD).await;
+        simulation.start(behind).await;
+        sleep(Duration::from_secs(150)).await;
+        simulation.start(holder).await;
+        simulation.write(1).await;
+        simulation.converge().await;
+        assert_eq!(*simulation.fatal.lock().unwrap(), [].into());
+    });
+}
+
+#[test]
+fn a_leader_ends_its_process_if_no_member_has_the_entry() {
+    paused_runtime().block_on(async {
+        let (mut simulation, leader, followers) = group().await;
+        let start = simulation.logs[&leader].applied().1;
+        for follower in followers {
+            simulation.crash(follower).await;
+        }
+        let _unanswered = timeout(Duration::from_millis(50), simulation.propose(leader, 9)).await;
+        damage(&simulation, leader, start + 300);
+        sleep(READ_AHEAD).await;
+        simulation.start(followers[0]).await;
+        sleep(Duration::from_secs(70)).await;
+        let error = simulation.fatal.lock().unwrap().remove(&leader).expect("it asks to end");
+        assert!(error.contains("does not match its checksum"), "{error}");
+
+        simulation.crash(leader).await;
+        simulation.start(followers[1]).await;
+        simulation.write(1).await;
+    });
+}
