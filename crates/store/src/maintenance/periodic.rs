@@ -79,6 +79,7 @@ impl Maintenance {
         stored: Checkpoint,
     ) -> Self {
         Self {
+            shortage: Mutex::new(Shortage::new(state.now(), state.config.clean_interval)),
             state,
             flush,
             files,
@@ -86,7 +87,6 @@ impl Maintenance {
             turn: AtomicUsize::new(0),
             rebuild: Mutex::default(),
             is_close_short: AtomicBool::new(false),
-            shortage: Mutex::default(),
         }
     }
 
@@ -348,9 +348,7 @@ impl Maintenance {
 
     /// If the disk is so full that messages would be deleted early or refused, deleted segments give all their room back now.
     fn release_if_short(&self, space: &Space) -> bool {
-        let retention = self.state.retention.read().clone();
-        let percent_max = retention.used_percent_forced.min(retention.used_percent_refused);
-        let is_short = space.used_ratio() * 100.0 > f64::from(percent_max);
+        let is_short = self.state.retention.read().is_short(space.used_ratio());
         if is_short {
             self.state.segments.release_now();
         }
@@ -375,8 +373,8 @@ impl Maintenance {
         // The owner of a log stores a checkpoint before it deletes.
         let covered = if self.flush.is_some() { self.covered() } else { u64::MAX };
         let uploaded = state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.keep_from());
-        let (used_ratio, interval) = (space.used_ratio(), state.config.clean_interval);
-        let is_lasting = self.shortage.lock().note(&retention, used_ratio, state.now(), interval);
+        let used_ratio = space.used_ratio();
+        let is_lasting = self.shortage.lock().note(&retention, used_ratio, state.now());
         let view = RetentionView {
             now: state.hooks.runtime.unix_ms(),
             hour: state.hooks.runtime.clock().hour(),

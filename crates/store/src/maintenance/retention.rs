@@ -24,7 +24,7 @@ pub struct RetentionConfig {
     pub used_percent_refused: u8,
     /// `cleanFileForciblyEnable`, true.
     pub forced_enabled: bool,
-    /// `deleteFileBatchMax`, 10: segments deleted in one pass.
+    /// `deleteFileBatchMax`, 10: segments deleted in one pass. A full disk loses all expired ones.
     pub segments_per_pass: usize,
 }
 
@@ -68,6 +68,11 @@ impl RetentionConfig {
         faults
     }
 
+    /// Whether a disk is so full that messages are deleted early or refused.
+    pub(crate) fn is_short(&self, used_ratio: f64) -> bool {
+        used_ratio * 100.0 > f64::from(self.used_percent_forced.min(self.used_percent_refused))
+    }
+
     /// Whether a disk that is so full has room for spare files.
     fn has_room_for_spares(&self, used_ratio: f64) -> bool {
         let limit = self.used_percent_forced.min(self.used_percent_refused);
@@ -78,28 +83,31 @@ impl RetentionConfig {
 /// Since when the disk has been short of space.
 ///
 /// Other stores on the disk delete their expired segments and spare files at their next check. Until then this one deletes nothing that
-/// has not expired. A disk that stays nearly full waits only once, because no store keeps such files on it.
-#[derive(Debug, Default)]
+/// has not expired. A shortage ends when the disk is so empty that stores keep such files again.
+#[derive(Debug)]
 pub(crate) struct Shortage {
+    /// The time between two checks.
+    interval: Duration,
+    /// A replica that started with this store deletes nothing before this time.
+    earliest: Instant,
     since: Option<Instant>,
 }
 
 impl Shortage {
-    /// Notes a check of the disk. Returns whether a shortage has lasted for one `interval` between two checks.
-    pub(crate) fn note(
-        &mut self,
-        config: &RetentionConfig,
-        used_ratio: f64,
-        now: Instant,
-        interval: Duration,
-    ) -> bool {
-        if used_ratio * 100.0 > f64::from(config.used_percent_forced) {
-            self.since.get_or_insert(now);
-        } else if config.has_room_for_spares(used_ratio) {
+    pub(crate) fn new(opened: Instant, interval: Duration) -> Self {
+        Self { interval, earliest: opened + interval, since: None }
+    }
+
+    /// Notes a check of the disk. Returns whether a shortage has lasted from one check to the next.
+    pub(crate) fn note(&mut self, config: &RetentionConfig, used_ratio: f64, now: Instant) -> bool {
+        let used = used_ratio * 100.0;
+        if used > f64::from(config.used_percent_forced) {
+            self.since.get_or_insert(now.max(self.earliest));
+        } else if used <= f64::from(config.used_percent_max) || config.has_room_for_spares(used_ratio) {
             self.since = None;
         }
         // The next check counts although it may come a little early.
-        self.since.is_some_and(|since| now.saturating_duration_since(since) >= interval - interval / 20)
+        self.since.is_some_and(|since| now >= since + (self.interval - self.interval / 20))
     }
 }
 
@@ -133,6 +141,8 @@ pub struct RetentionDecision {
     pub writable: bool,
     /// Whether expired files may be kept for reuse.
     pub keeps_spares: bool,
+    /// Whether the disk is so full that the deletion cannot wait.
+    pub is_urgent: bool,
 }
 
 /// Decides which segments are deleted, and whether the store takes messages.
@@ -145,13 +155,16 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
         || config.delete_when.contains(&view.hour);
     let writable = used <= f64::from(config.used_percent_refused);
     let keeps_spares = config.has_room_for_spares(view.used_ratio);
+    let is_urgent = config.is_short(view.used_ratio);
     if !due {
-        return RetentionDecision { delete_before: None, early: 0, writable, keeps_spares };
+        return RetentionDecision { delete_before: None, early: 0, writable, keeps_spares, is_urgent };
     }
     let reserved = i64::try_from(config.reserved_hours.saturating_mul(3_600_000)).unwrap_or(i64::MAX);
     let first = view.segments.first().map_or(0, |segment| segment.0);
     let is_expired = |pair: &[(u64, i64)]| view.now >= pair[0].1.saturating_add(reserved);
-    let gone = view.segments.windows(2).take(config.segments_per_pass).take_while(|pair| {
+    // Another store on a full disk would delete unexpired segments before the next pass.
+    let expired = view.segments.windows(2).take_while(|pair| forced && is_expired(pair)).count();
+    let gone = view.segments.windows(2).take(config.segments_per_pass.max(expired)).take_while(|pair| {
         // Segments that have not expired are deleted only as far as the disk needs it; RocketMQ deletes a whole batch.
         let needed = forced && pair[0].0 - first < view.excess_bytes;
         (needed || is_expired(pair)) && pair[1].0 <= view.keep_from
@@ -161,7 +174,7 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
         delete_before = Some(pair[1].0);
         early += usize::from(!is_expired(pair));
     }
-    RetentionDecision { delete_before, early, writable, keeps_spares }
+    RetentionDecision { delete_before, early, writable, keeps_spares, is_urgent }
 }
 
 #[cfg(test)]
@@ -211,24 +224,30 @@ mod tests {
         assert!(keeps_spares(0.49, 60) && !keeps_spares(0.51, 60));
     }
 
-    #[test]
-    fn a_shortage_counts_after_one_interval_and_until_spare_files_may_return() {
-        let (config, began, mut shortage) = (RetentionConfig::default(), Instant::now(), Shortage::default());
-        // ms since the first check, used part of the disk => the shortage has lasted
-        for (ms, used_ratio, has_lasted) in [
-            (0, 0.80, false),
-            (10_000, 0.88, false),
-            (11_500, 0.88, false),
-            (19_990, 0.88, true),
-            (30_000, 0.80, true),
-            (40_000, 0.86, true),
-            (50_000, 0.74, false),
-            (60_000, 0.99, false),
-            (70_000, 0.99, true),
-        ] {
-            let (now, interval) = (began + Duration::from_millis(ms), Duration::from_secs(10));
-            assert_eq!(shortage.note(&config, used_ratio, now, interval), has_lasted, "at {ms} ms");
+    /// Each check has its time in ms since the start, the used part of the disk, and whether the shortage has lasted.
+    fn assert_shortage(config: &RetentionConfig, checks: &[(u64, f64, bool)]) {
+        let opened = Instant::now();
+        let mut shortage = Shortage::new(opened, Duration::from_secs(10));
+        for &(ms, used_ratio, has_lasted) in checks {
+            let now = opened + Duration::from_millis(ms);
+            assert_eq!(shortage.note(config, used_ratio, now), has_lasted, "at {ms} ms");
         }
+    }
+
+    #[test]
+    fn a_shortage_counts_from_the_next_check_on_until_stores_may_keep_files_again() {
+        let config = RetentionConfig::default();
+        assert_shortage(&config, &[(10_000, 0.88, false), (11_500, 0.88, false), (19_990, 0.88, true)]);
+        assert_shortage(&config, &[(10_000, 0.88, false), (20_000, 0.80, true), (30_000, 0.86, true)]);
+        let again = |used_ratio| [(10_000, 0.88, false), (20_000, used_ratio, false), (30_000, 0.86, false)];
+        assert_shortage(&config, &again(0.74));
+        assert_shortage(&RetentionConfig { used_percent_max: 88, ..config }, &again(0.84));
+    }
+
+    #[test]
+    fn a_shortage_at_the_start_outlasts_the_first_check_of_a_replica() {
+        let checks = [(0, 0.88, false), (10_000, 0.88, false), (20_000, 0.88, true)];
+        assert_shortage(&RetentionConfig::default(), &checks);
     }
 
     #[test]
@@ -258,6 +277,12 @@ mod tests {
     #[test]
     fn one_pass_deletes_no_more_than_the_batch() {
         assert_eq!(decided(&[100; 30], 4, 0.1).0, Some(1000));
+        assert_eq!(decided(&[1; 30], 4, 0.99).0, Some(1000));
+    }
+
+    #[test]
+    fn a_full_disk_loses_all_expired_segments_in_one_pass() {
+        assert_eq!(decided(&[[100; 20], [1; 20]].concat(), 9, 0.99).0, Some(2000));
     }
 
     #[test]
@@ -344,7 +369,13 @@ mod tests {
         };
         assert_eq!(
             decide(&config, view),
-            RetentionDecision { delete_before: None, early: 0, writable: false, keeps_spares: false }
+            RetentionDecision {
+                delete_before: None,
+                early: 0,
+                writable: false,
+                keeps_spares: false,
+                is_urgent: true
+            }
         );
     }
 }
