@@ -23,7 +23,7 @@ pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, O
 
 async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
     let store = replica.store.clone();
-    let RetentionDecision { delete_before, early, keeps_spares, .. } =
+    let RetentionDecision { delete_before, early, keeps_spares, is_urgent, .. } =
         replica.runtime.blocking(move || store.decide_retention(asked)).await?;
     let spares_max = match replica.config.get().raft.spare_segments_max {
         _ if !keeps_spares => 0,
@@ -33,6 +33,8 @@ async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, Ope
     };
     let segments = Arc::clone(&replica.segments);
     replica.runtime.blocking(move || segments.keep_spares(spares_max)).await;
+    // A replica that is behind may have missed an entry that lengthens the retention.
+    let delete_before = delete_before.filter(|_| asked || is_urgent || replica.lacks().is_none());
     let Some(position) = delete_before.max(replica.log.deleted_elsewhere()) else { return Ok(0) };
     let (applier, reserve) = (Arc::clone(&replica.applier), Arc::clone(&replica.reserve));
     let start = replica.segments.start();
