@@ -106,6 +106,10 @@ impl Segments {
         if self.disk.exists(path) {
             self.disk.remove(path).map_err(failed)?;
         }
+        // An allocation that fails fills the disk for a moment, and retention would delete messages for it.
+        if self.disk.space(&segment.path).map_err(failed)?.available < self.segment_bytes {
+            return Err(failed(std::io::ErrorKind::StorageFull.into()));
+        }
         let copy = self.disk.open(path, OpenHow::CreateNew).map_err(failed)?;
         copy.allocate(self.segment_bytes).map_err(failed)?;
         let old = segment.file(&*self.disk)?;
