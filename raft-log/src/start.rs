@@ -370,7 +370,8 @@ async fn watch_over(
         publish.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
         match failure {
             None if !has_ended => {}
-            None | Some(openraft::error::Fatal::Stopped) => return,
+            None => return replica.fatal.stop(&LogError::Raft("its task has panicked".to_owned())),
+            Some(openraft::error::Fatal::Stopped) => return,
             Some(failure) => return replica.fatal.stop(&LogError::Raft(failure.to_string())),
         }
         tokio::select! {

@@ -235,7 +235,7 @@ impl LogReader {
     }
 
     /// Reads entries for a follower. If one is damaged, this tries to repair it and returns none: openraft asks again, and the leader
-    /// serves meanwhile. The log stops only if no member can ever have the entry, so that another one leads.
+    /// serves meanwhile. The log stops, so that another member leads, unless the repair only waits for a member to answer.
     async fn read_for_follower(&mut self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         let replica = &self.replica;
         let error = match replica.log.read(range, bytes_max, LogEntry::try_from) {
@@ -252,15 +252,15 @@ impl LogReader {
             self.damage = Some((position, replica.runtime.now()));
         }
         // Other members may have another entry in the place of one that is not committed.
-        let is_committed = position < committed_end(replica);
-        let repaired = if is_committed {
+        let repaired = if position < committed_end(replica) {
             self.repair.repair(replica, position).await
         } else {
             Err(GroupError::Refused("the entry is not committed".to_owned()))
         };
         let Err(failed) = repaired else { return Ok(Vec::new()) };
         let is_overdue = known_since.is_some_and(|since| replica.runtime.now() > since + REPAIRED_WITHIN);
-        if matches!(failed, GroupError::Deleted { .. }) || (is_overdue && !is_committed) {
+        let awaits_member = matches!(failed, GroupError::PeerUnreachable { .. });
+        if matches!(failed, GroupError::Deleted { .. }) || (is_overdue && !awaits_member) {
             return Err(self.give_up(error, &failed));
         }
         if known_since.is_none() {

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use disk::Disk;
 use raft_log::FlushMode;
 use tokio::time::{sleep, timeout};
 
-use super::world::{Simulation, paused_runtime};
+use super::world::{SEGMENT_BYTES, Simulation, paused_runtime};
 
 /// A leader reads the entries for a member that is down at most so long before it sends them.
 const READ_AHEAD: Duration = Duration::from_secs(5);
@@ -41,6 +42,26 @@ fn a_leader_waits_for_the_member_that_has_a_committed_entry() {
         simulation.write(1).await;
         simulation.converge().await;
         assert_eq!(*simulation.fatal.lock().unwrap(), [].into());
+    });
+}
+
+#[test]
+fn a_leader_ends_its_process_if_it_has_no_room_for_the_repair() {
+    paused_runtime().block_on(async {
+        let (mut simulation, leader, [behind, _]) = group().await;
+        simulation.crash(behind).await;
+        simulation.write(3).await;
+        let disk = &simulation.disks[&leader];
+        disk.set_capacity(Some(disk.space(Path::new("/")).unwrap().used + SEGMENT_BYTES / 2));
+        damage(&simulation, leader, simulation.logs[&leader].applied().1 - 10);
+        sleep(READ_AHEAD).await;
+        simulation.start(behind).await;
+        sleep(Duration::from_secs(70)).await;
+        assert_eq!(simulation.fatal.lock().unwrap().keys().collect::<Vec<_>>(), [&leader]);
+
+        simulation.crash(leader).await;
+        simulation.write(1).await;
+        simulation.converge().await;
     });
 }
 
