@@ -334,8 +334,8 @@ impl Maintenance {
             self.state.tell_deleted(dropped, decision.early);
         }
         if dropped > 0 && !decision.writable {
-            let space = self.fuller_space()?;
-            self.set_gate(space.used_ratio(), self.decide(&space, asked)?.writable);
+            let used_ratio = self.fuller_space()?.used_ratio();
+            self.set_gate(used_ratio, self.state.retention.read().is_writable(used_ratio));
         }
         Ok(dropped)
     }

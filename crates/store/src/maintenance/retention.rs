@@ -73,17 +73,16 @@ impl RetentionConfig {
         used_ratio * 100.0 > f64::from(self.used_percent_forced.min(self.used_percent_refused))
     }
 
-    /// Whether a disk that is so full has room for spare files.
-    fn has_room_for_spares(&self, used_ratio: f64) -> bool {
-        let limit = self.used_percent_forced.min(self.used_percent_refused);
-        used_ratio * 100.0 + SPARES_MARGIN_PERCENT <= f64::from(limit)
+    /// Whether a disk that is so full takes messages.
+    pub(crate) fn is_writable(&self, used_ratio: f64) -> bool {
+        used_ratio * 100.0 <= f64::from(self.used_percent_refused)
     }
 }
 
 /// Since when the disk has been short of space.
 ///
 /// Other stores on the disk delete their expired segments and spare files at their next check. Until then this one deletes nothing that
-/// has not expired. A shortage ends when the disk is so empty that stores keep such files again.
+/// has not expired.
 #[derive(Debug)]
 pub(crate) struct Shortage {
     /// The time between two checks.
@@ -100,12 +99,8 @@ impl Shortage {
 
     /// Notes a check of the disk. Returns whether a shortage has lasted from one check to the next.
     pub(crate) fn note(&mut self, config: &RetentionConfig, used_ratio: f64, now: Instant) -> bool {
-        let used = used_ratio * 100.0;
-        if used > f64::from(config.used_percent_forced) {
-            self.since.get_or_insert(now.max(self.earliest));
-        } else if used <= f64::from(config.used_percent_max) || config.has_room_for_spares(used_ratio) {
-            self.since = None;
-        }
+        let is_short = used_ratio * 100.0 > f64::from(config.used_percent_forced);
+        self.since = is_short.then(|| self.since.unwrap_or_else(|| now.max(self.earliest)));
         // The next check counts although it may come a little early.
         self.since.is_some_and(|since| now >= since + (self.interval - self.interval / 20))
     }
@@ -153,8 +148,9 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
         || forced
         || used > f64::from(config.used_percent_max)
         || config.delete_when.contains(&view.hour);
-    let writable = used <= f64::from(config.used_percent_refused);
-    let keeps_spares = config.has_room_for_spares(view.used_ratio);
+    let writable = config.is_writable(view.used_ratio);
+    let limit = config.used_percent_forced.min(config.used_percent_refused);
+    let keeps_spares = used + SPARES_MARGIN_PERCENT <= f64::from(limit);
     let is_urgent = config.is_short(view.used_ratio);
     if !due {
         return RetentionDecision { delete_before: None, early: 0, writable, keeps_spares, is_urgent };
@@ -235,13 +231,11 @@ mod tests {
     }
 
     #[test]
-    fn a_shortage_counts_from_the_next_check_on_until_stores_may_keep_files_again() {
+    fn each_shortage_counts_from_the_next_check_on() {
         let config = RetentionConfig::default();
         assert_shortage(&config, &[(10_000, 0.88, false), (11_500, 0.88, false), (19_990, 0.88, true)]);
-        assert_shortage(&config, &[(10_000, 0.88, false), (20_000, 0.80, true), (30_000, 0.86, true)]);
-        let again = |used_ratio| [(10_000, 0.88, false), (20_000, used_ratio, false), (30_000, 0.86, false)];
-        assert_shortage(&config, &again(0.74));
-        assert_shortage(&RetentionConfig { used_percent_max: 88, ..config }, &again(0.84));
+        assert_shortage(&config, &[(10_000, 0.88, false), (20_000, 0.86, true), (30_000, 0.86, true)]);
+        assert_shortage(&config, &[(10_000, 0.88, false), (20_000, 0.84, false), (30_000, 0.86, false)]);
     }
 
     #[test]
