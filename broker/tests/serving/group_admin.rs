@@ -10,7 +10,7 @@ use crate::auth::{KEYS, allow, create_user};
 use crate::good_requests::{good, served};
 use crate::group_version::{HOLD, LATEST, version};
 use crate::support::{until, until_asked};
-use crate::trio::Trio;
+use crate::trio::{Trio, host};
 
 async fn update(trio: &Trio, number: usize, text: &'static str) -> (i32, String) {
     let request = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(text);
@@ -50,27 +50,29 @@ async fn a_changed_setting_reaches_a_replica_that_was_down_and_outlasts_restarts
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_missed_a_longer_retention_deletes_nothing_before_it_has_caught_up() {
     let always = ("deleteWhen", "0;1;2;3;4;5;6;7;8;9;10;11;12;13;14;15;16;17;18;19;20;21;22;23");
-    let mut trio =
-        Trio::start(&[("mappedFileSizeCommitLog", "5246976"), ("fileReservedTime", "1"), always]).await;
+    let keys = [("mappedFileSizeCommitLog", "5246976"), ("fileReservedTime", "1"), always];
+    let mut trio = Trio::start(&keys).await;
     trio.hand_over_to(0).await;
     for _ in 0..12 {
         trio.client(0).send("TopicA", 0, &"x".repeat(1 << 20), "").await;
     }
-    let min_offset = |trio: &Trio| trio.running(2).broker.parts().store.min_offset("TopicA", 0);
-    until("it has the messages", || trio.running(2).broker.parts().store.max_offset("TopicA", 0) == 12).await;
-    trio.stop_one(2).await;
+    let after_some_checks = async |trio: &Trio| {
+        tokio::time::sleep(Duration::from_secs(40)).await;
+        (reserved_hours(trio, 2), trio.running(2).broker.parts().store.min_offset("TopicA", 0) > 0)
+    };
+    assert_eq!(after_some_checks(&trio).await, (1, false));
+    (0..2).for_each(|other| trio.memory().cut(host(other), host(2)));
     assert_eq!(update(&trio, 0, "fileReservedTime=720").await.0, 0);
-    trio.stop_one(1).await;
-    trio.stop_one(0).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
     (0..3).for_each(|number| trio.set_clock_forward(number, 2 * 3_600_000));
+    assert_eq!(after_some_checks(&trio).await, (1, false), "while it is cut off");
+    trio.stop_one(2).await;
     trio.start_again(2).await;
-    tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!((reserved_hours(&trio, 2), min_offset(&trio)), (1, 0));
-    trio.start_again(0).await;
-    until("it has the setting", || reserved_hours(&trio, 2) == 720).await;
+    assert_eq!(after_some_checks(&trio).await, (1, false), "after a start without a leader");
+    (0..2).for_each(|other| trio.memory().mend(host(other), host(2)));
+    assert_eq!(after_some_checks(&trio).await, (720, false));
     assert_eq!(update(&trio, 0, "fileReservedTime=1").await.0, 0);
-    tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(min_offset(&trio) > 0, "the messages are old enough to expire");
+    assert_eq!(after_some_checks(&trio).await, (1, true), "the messages are old enough to expire");
     trio.stop().await;
 }
 
