@@ -4,9 +4,11 @@
 //! still catch up. Queues and index follow the log. On a full disk the snapshot takes its space from the reserve.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_log::Role;
 use store::RetentionDecision;
+use tokio::time::{sleep, timeout};
 
 use super::replica::RaftReplica;
 use crate::OperationError;
@@ -14,51 +16,59 @@ use crate::OperationError;
 /// The reserve has space for so many copies of the tables: the saved tables, the snapshot, and their growth since the last snapshot.
 const RESERVED_SNAPSHOTS: u64 = 3;
 
-/// Why retention runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Occasion {
-    /// An operator has asked: expired segments go at any hour.
-    Request,
-    /// The periodic check.
-    Check,
-    /// The periodic check of a replica that may have missed a longer `fileReservedTime`. It deletes only on a full disk.
-    CheckWhileBehind,
-}
+/// How long a follower may take to apply what its leader has, and how often that is checked.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Notices whether a replica keeps up with its leader from one periodic check to the next.
-#[derive(Debug, Default)]
-pub(super) struct Checks {
-    /// The leader's last index at the previous check, if a leader was heard then.
-    leader_last: Option<u64>,
-}
-
-impl Checks {
-    /// The occasion of the check that is due now.
-    pub(super) fn begin(&mut self, replica: &RaftReplica) -> Occasion {
-        let heard = replica.log.leader_last(replica.config.get().raft.election_max.duration());
-        let before = std::mem::replace(&mut self.leader_last, heard);
-        let follows = heard.is_some() && before.is_some() && replica.log.applied().0 >= before;
-        let leads = replica.log.status().borrow().role == Role::Leader;
-        if (leads || follows) && replica.lacks().is_none() {
-            Occasion::Check
-        } else {
-            Occasion::CheckWhileBehind
-        }
-    }
-}
-
-/// Deletes expired segments. Returns their number.
-pub(super) async fn clean(replica: &RaftReplica, occasion: Occasion) -> Result<usize, OperationError> {
-    let deleted = delete_expired(replica, occasion).await;
+/// Deletes expired segments; at any hour when an operator requests it. Returns the number of deleted segments.
+pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
+    let deleted = delete_expired(replica, asked).await;
     let (reserve, log) = (Arc::clone(&replica.reserve), Arc::clone(&replica.log));
     replica.runtime.blocking(move || reserve.refill(RESERVED_SNAPSHOTS * log.snapshot_bytes())).await;
     deleted
 }
 
-async fn delete_expired(replica: &RaftReplica, occasion: Occasion) -> Result<usize, OperationError> {
-    let (store, asked) = (replica.store.clone(), occasion == Occasion::Request);
-    let RetentionDecision { delete_before, early, keeps_spares, is_urgent, .. } =
-        replica.runtime.blocking(move || store.decide_retention(asked)).await?;
+/// The store's decision. A replica that is behind may have missed a longer `fileReservedTime`, so it deletes only if it must.
+async fn decide(replica: &RaftReplica, asked: bool) -> Result<RetentionDecision, OperationError> {
+    let decide_now = || {
+        let store = replica.store.clone();
+        replica.runtime.blocking(move || store.decide_retention(asked))
+    };
+    let first = decide_now().await?;
+    if asked || first.is_urgent || first.delete_before.is_none() {
+        return Ok(first);
+    }
+    let is_current = has_caught_up(replica).await;
+    let decision = decide_now().await?;
+    let delete_before = decision.delete_before.filter(|_| is_current || decision.is_urgent);
+    Ok(RetentionDecision { delete_before, ..decision })
+}
+
+/// Whether this replica leads, or soon applies everything that its leader has now.
+async fn has_caught_up(replica: &RaftReplica) -> bool {
+    if replica.lacks().is_some() {
+        return false;
+    }
+    if replica.log.status().borrow().role == Role::Leader {
+        return true;
+    }
+    // After a pause or a partition, old requests of the leader arrive among the new ones.
+    let silence_max = replica.config.get().raft.election_max.duration();
+    let (heard_until, mut leader_last) = (replica.runtime.now() + 2 * silence_max, None);
+    while replica.runtime.now() < heard_until {
+        sleep(POLL_INTERVAL).await;
+        leader_last = leader_last.max(replica.log.leader_last(silence_max));
+    }
+    let applied = async {
+        while replica.log.applied().0 < leader_last {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    replica.log.leader_last(silence_max).is_some() && timeout(CAUGHT_UP_WITHIN, applied).await.is_ok()
+}
+
+async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
+    let RetentionDecision { delete_before, early, keeps_spares, .. } = decide(replica, asked).await?;
     let spares_max = match replica.config.get().raft.spare_segments_max {
         _ if !keeps_spares => 0,
         // An operator who asks for a deletion wants the space. The next segment would take that of one file anyway.
@@ -67,7 +77,6 @@ async fn delete_expired(replica: &RaftReplica, occasion: Occasion) -> Result<usi
     };
     let segments = Arc::clone(&replica.segments);
     replica.runtime.blocking(move || segments.keep_spares(spares_max)).await;
-    let delete_before = delete_before.filter(|_| is_urgent || occasion != Occasion::CheckWhileBehind);
     let Some(position) = delete_before.max(replica.log.deleted_elsewhere()) else { return Ok(0) };
     let (applier, reserve) = (Arc::clone(&replica.applier), Arc::clone(&replica.reserve));
     let start = replica.segments.start();
