@@ -90,19 +90,30 @@ pub(crate) struct Shortage {
     /// A replica that started with this store deletes nothing before this time.
     earliest: Instant,
     since: Option<Instant>,
+    /// The last check that found the disk short, and whether a later one has not.
+    last_short: Instant,
+    has_dipped: bool,
 }
 
 impl Shortage {
     pub(crate) fn new(opened: Instant, interval: Duration) -> Self {
-        Self { interval, earliest: opened + interval, since: None }
+        Self { interval, earliest: opened + interval, since: None, last_short: opened, has_dipped: false }
     }
 
     /// Notes a check of the disk. Returns whether a shortage has lasted from one check to the next.
     pub(crate) fn note(&mut self, config: &RetentionConfig, used_ratio: f64, now: Instant) -> bool {
-        let is_short = used_ratio * 100.0 > f64::from(config.used_percent_forced);
-        self.since = is_short.then(|| self.since.unwrap_or_else(|| now.max(self.earliest)));
+        if used_ratio * 100.0 <= f64::from(config.used_percent_forced) {
+            self.has_dipped = true;
+            return false;
+        }
+        // A dip between two periodic checks, as after this store's own deletion, ends no shortage.
+        if std::mem::take(&mut self.has_dipped) && now > self.last_short + self.interval * 3 / 2 {
+            self.since = None;
+        }
+        self.last_short = now;
+        let since = *self.since.get_or_insert_with(|| now.max(self.earliest));
         // The next check counts although it may come a little early.
-        self.since.is_some_and(|since| now >= since + (self.interval - self.interval / 20))
+        now >= since + (self.interval - self.interval / 20)
     }
 }
 
@@ -236,6 +247,13 @@ mod tests {
         assert_shortage(&config, &[(10_000, 0.88, false), (11_500, 0.88, false), (19_990, 0.88, true)]);
         assert_shortage(&config, &[(10_000, 0.88, false), (20_000, 0.86, true), (30_000, 0.86, true)]);
         assert_shortage(&config, &[(10_000, 0.88, false), (20_000, 0.84, false), (30_000, 0.86, false)]);
+    }
+
+    #[test]
+    fn neither_a_dip_between_two_checks_nor_a_late_check_ends_a_shortage() {
+        let checks =
+            [(10_000, 0.88, false), (10_100, 0.84, false), (20_000, 0.88, true), (90_000, 0.88, true)];
+        assert_shortage(&RetentionConfig::default(), &checks);
     }
 
     #[test]
