@@ -146,7 +146,10 @@ impl Rig {
     }
 
     fn store_config(&self) -> StoreConfig {
-        StoreConfig { segment_bytes: SEGMENT_BYTES, queue_file_bytes: 200, ..StoreConfig::new(&self.target) }
+        let mut config = StoreConfig::new(&self.target);
+        // The samples have expired: a test that runs at `deleteWhen` o'clock would lose them.
+        config.retention.delete_when.clear();
+        StoreConfig { segment_bytes: SEGMENT_BYTES, queue_file_bytes: 200, ..config }
     }
 
     pub fn open(&self) -> Arc<MessageStore> {
