@@ -196,7 +196,7 @@ impl BrokerLog for RaftReplica {
     }
 
     fn delete_expired(&self) -> BoxFuture<'_, Result<usize, OperationError>> {
-        Box::pin(retention::clean(self, true))
+        Box::pin(async { retention::clean(self, true, &mut None).await })
     }
 
     fn start(self: Arc<Self>, tasks: &Tasks) -> Result<(), OperationError> {

@@ -20,37 +20,46 @@ const RESERVED_SNAPSHOTS: u64 = 3;
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Deletes expired segments; at any hour when an operator requests it. Returns the number of deleted segments.
-pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
-    let deleted = delete_expired(replica, asked).await;
+/// Deletes expired segments; at any hour when an operator requests it. Returns the number of deleted segments. `noted` carries from one
+/// periodic check to the next where a follower's expired segments end.
+pub(super) async fn clean(
+    replica: &RaftReplica,
+    asked: bool,
+    noted: &mut Option<u64>,
+) -> Result<usize, OperationError> {
+    let deleted = async { delete_expired(replica, asked, decide(replica, asked, noted).await?).await }.await;
     let (reserve, log) = (Arc::clone(&replica.reserve), Arc::clone(&replica.log));
     replica.runtime.blocking(move || reserve.refill(RESERVED_SNAPSHOTS * log.snapshot_bytes())).await;
     deleted
 }
 
 /// The store's decision. A replica that is behind may have missed a longer `fileReservedTime`, so it deletes only if it must.
-async fn decide(replica: &RaftReplica, asked: bool) -> Result<RetentionDecision, OperationError> {
+/// A setting comes into force shortly after its entry is applied, so a follower deletes only what two checks have found expired.
+async fn decide(
+    replica: &RaftReplica,
+    asked: bool,
+    noted: &mut Option<u64>,
+) -> Result<RetentionDecision, OperationError> {
     let decide_now = || {
         let store = replica.store.clone();
         replica.runtime.blocking(move || store.decide_retention(asked))
     };
-    let first = decide_now().await?;
-    if asked || first.is_urgent || first.delete_before.is_none() {
+    let (first, before) = (decide_now().await?, noted.take());
+    let leads = replica.log.status().borrow().role == Role::Leader && replica.lacks().is_none();
+    if asked || leads || first.is_urgent || first.delete_before.is_none() {
         return Ok(first);
     }
     let is_current = has_caught_up(replica).await;
     let decision = decide_now().await?;
-    let delete_before = decision.delete_before.filter(|_| is_current || decision.is_urgent);
+    *noted = decision.delete_before.filter(|_| is_current);
+    let delete_before = if decision.is_urgent { decision.delete_before } else { before.min(*noted) };
     Ok(RetentionDecision { delete_before, ..decision })
 }
 
-/// Whether this replica leads, or soon applies everything that its leader has now.
+/// Whether this follower soon applies everything that its leader has now.
 async fn has_caught_up(replica: &RaftReplica) -> bool {
     if replica.lacks().is_some() {
         return false;
-    }
-    if replica.log.status().borrow().role == Role::Leader {
-        return true;
     }
     // After a pause or a partition, old requests of the leader arrive among the new ones.
     let silence_max = replica.config.get().raft.election_max.duration();
@@ -67,8 +76,12 @@ async fn has_caught_up(replica: &RaftReplica) -> bool {
     replica.log.leader_last(silence_max).is_some() && timeout(CAUGHT_UP_WITHIN, applied).await.is_ok()
 }
 
-async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
-    let RetentionDecision { delete_before, early, keeps_spares, .. } = decide(replica, asked).await?;
+async fn delete_expired(
+    replica: &RaftReplica,
+    asked: bool,
+    decision: RetentionDecision,
+) -> Result<usize, OperationError> {
+    let RetentionDecision { delete_before, early, keeps_spares, .. } = decision;
     let spares_max = match replica.config.get().raft.spare_segments_max {
         _ if !keeps_spares => 0,
         // An operator who asks for a deletion wants the space. The next segment would take that of one file anyway.
