@@ -261,6 +261,7 @@ impl BrokerParts {
             topics: Arc::clone(&topics),
             groups: Arc::clone(&groups),
             offsets: Arc::clone(&offsets),
+            shared_config: Arc::clone(&shared_config),
             features: Arc::clone(&features),
             registration: Arc::clone(&registration),
         };

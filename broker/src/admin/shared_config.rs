@@ -17,7 +17,7 @@ use crate::log::raft::RaftReplica;
 use crate::log::{GroupVersion, Leadership, LogError, change};
 use crate::parts::BrokerParts;
 use crate::request::{OtherReplicas, Request};
-use crate::shared_config::{TABLE, Values};
+use crate::shared_config::TABLE;
 use crate::state::Change;
 
 /// How long a replica waits for a leader, and then for another replica's response. Tools give up after 5 s.
@@ -25,10 +25,9 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause before a change that no leader took is proposed again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Puts the values into force that have changed since `taken`, and returns all. This writes the configuration file.
-fn take_over(parts: &BrokerParts, taken: &Values) -> Values {
-    let values = parts.shared_config.values.read().clone();
-    for (key, (_, value)) in values.iter().filter(|(key, known)| taken.get(*key) != Some(known)) {
+/// Puts the values into force that have changed since the last call. This writes the configuration file.
+fn take_over(parts: &BrokerParts) {
+    parts.shared_config.take_over(|key, value| {
         match config::apply(parts, &Properties::from_iter([(key, value)])) {
             Ok(effect) => {
                 tracing::info!(value, "configuration of the group: {effect}");
@@ -48,20 +47,19 @@ fn take_over(parts: &BrokerParts, taken: &Values) -> Values {
                 tracing::error!(key, value, %error, "this replica cannot use a setting of its group")
             }
         }
-    }
-    values
+    });
 }
 
 /// Applies the table's values to this replica's configuration, now and whenever they change.
 pub(crate) fn follow(parts: &Arc<BrokerParts>, tasks: &Tasks) {
     // At once: the first registration and the first retention must not use the file's older values.
-    let mut taken = take_over(parts, &Values::new());
+    take_over(parts);
     let parts = Arc::clone(parts);
     tasks.until_stopped("shared configuration", async move {
         loop {
             parts.shared_config.changed.notified().await;
             let there = Arc::clone(&parts);
-            taken = parts.runtime.blocking(move || take_over(&there, &taken)).await;
+            parts.runtime.blocking(move || take_over(&there)).await;
         }
     });
 }

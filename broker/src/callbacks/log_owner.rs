@@ -10,6 +10,7 @@ use crate::consumer_offset::{LossChange, OffsetTable};
 use crate::feature::Features;
 use crate::log::{GroupVersion, LogOwner, Loss, OperationError, StoreOrigin};
 use crate::request::unsigned;
+use crate::shared_config::SharedConfig;
 use crate::state::{Change, Stamp};
 use crate::topic::{RegistrationBarrier, SystemTopicNames, TopicChange, TopicTable, system_topics};
 
@@ -20,6 +21,7 @@ pub(crate) struct BrokerOwner {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) groups: Arc<GroupTable>,
     pub(crate) offsets: Arc<OffsetTable>,
+    pub(crate) shared_config: Arc<SharedConfig>,
     pub(crate) features: Features,
     pub(crate) registration: Arc<RegistrationBarrier>,
 }
@@ -125,6 +127,10 @@ impl LogOwner for BrokerOwner {
     fn begins_to_lead(&self, store: &MessageStore, answered: u64) {
         store.continue_after_power_cut(self.offsets.power_cut_at());
         self.features.iter().for_each(|feature| feature.begins_to_lead(store, answered));
+    }
+
+    fn uses_group_settings(&self) -> bool {
+        self.shared_config.is_in_force()
     }
 
     fn topics_changed(&self) {

@@ -2,4 +2,4 @@
 
 mod table;
 
-pub(crate) use table::{SharedConfig, TABLE, Values};
+pub(crate) use table::{SharedConfig, TABLE};

@@ -10,13 +10,31 @@ use crate::state::{Effect, StateError, Table, TableId, decode, encode};
 pub(crate) const TABLE: TableId = TableId::SharedConfig;
 
 /// Key → the number of its last change, and its value. The number makes a replica take a value again that it has changed on its own.
-pub(crate) type Values = BTreeMap<String, (u64, String)>;
+type Values = BTreeMap<String, (u64, String)>;
 
 /// The table. A change maps keys to their new values.
 #[derive(Debug, Default)]
 pub(crate) struct SharedConfig {
-    pub(crate) values: RwLock<Values>,
+    values: RwLock<Values>,
+    /// The values that this replica's configuration has taken over.
+    taken: RwLock<Values>,
     pub(crate) changed: Notify,
+}
+
+impl SharedConfig {
+    /// Calls `put_into_force` with each key and value that has changed since the last call.
+    pub(crate) fn take_over(&self, mut put_into_force: impl FnMut(&str, &str)) {
+        let (values, taken) = (self.values.read().clone(), self.taken.read().clone());
+        for (key, (_, value)) in values.iter().filter(|(key, known)| taken.get(*key) != Some(known)) {
+            put_into_force(key, value);
+        }
+        *self.taken.write() = values;
+    }
+
+    /// Whether every change has been taken over.
+    pub(crate) fn is_in_force(&self) -> bool {
+        *self.values.read() == *self.taken.read()
+    }
 }
 
 impl Table for SharedConfig {
@@ -41,5 +59,25 @@ impl Table for SharedConfig {
         *self.values.write() = decode(TABLE, snapshot)?;
         self.changed.notify_one();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_in_force_only_after_it_was_taken_over() {
+        let table = SharedConfig::default();
+        let change = |hours| table.apply(&encode(&BTreeMap::from([("fileReservedTime", hours)]))).unwrap();
+        assert!(table.is_in_force());
+        change("96");
+        table.take_over(|_, value| {
+            assert_eq!((value, table.is_in_force()), ("96", false));
+            change("720");
+        });
+        assert!(!table.is_in_force(), "the second change came while the first was written");
+        table.take_over(|_, value| assert_eq!(value, "720"));
+        assert!(table.is_in_force());
     }
 }

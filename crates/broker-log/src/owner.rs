@@ -74,6 +74,11 @@ pub trait LogOwner: Send + Sync + 'static {
     /// `answered`.
     fn begins_to_lead(&self, _store: &MessageStore, _answered: u64) {}
 
+    /// Whether the group's settings that this replica has applied from the log are in force. They take effect a little later.
+    fn uses_group_settings(&self) -> bool {
+        true
+    }
+
     /// The topics changed, and the name servers need the new list.
     fn topics_changed(&self);
 }
