@@ -25,6 +25,7 @@ mod membership;
 mod net;
 mod questions;
 mod raft_log;
+mod read_index;
 mod repair;
 mod retention;
 mod start;
