@@ -126,11 +126,6 @@ impl RaftLog {
         self.replica.is_near_leader()
     }
 
-    /// The last index of the leader's log, if that leader has called this node within `silence_max`.
-    pub fn leader_last(&self, silence_max: Duration) -> Option<u64> {
-        self.replica.leader_last(silence_max)
-    }
-
     /// About how many bytes the log holds behind the entry `index`.
     pub fn bytes_behind(&self, index: u64) -> u64 {
         let is_last = self.replica.log.last().is_none_or(|last| last.index <= index);

@@ -29,7 +29,7 @@ pub use error::StoreError;
 pub use hooks::{Arrival, ArrivalListener, Fatal, Hooks, LightArrival, NoListener};
 pub use light::{LightEnds, LightQueue, LightQueues, Shards, light_expiry_body};
 pub use maintenance::moment::Moment;
-pub use maintenance::retention::{RetentionConfig, RetentionDecision};
+pub use maintenance::retention::{RetentionConfig, RetentionDecision, RetentionScope};
 pub use read::light_reader::LightMessage;
 pub use read::lookup::{Boundary, KeyQuery, KeyResult};
 pub use read::request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};

@@ -337,12 +337,6 @@ impl Replica {
         }
     }
 
-    /// The last index of the leader's log, if that leader has called this node within `silence_max`.
-    pub(crate) fn leader_last(&self, silence_max: Duration) -> Option<u64> {
-        let last = self.leader_next.load(Ordering::Relaxed).checked_sub(1);
-        last.filter(|_| self.stalls.silence(self.runtime.now()) <= silence_max)
-    }
-
     /// Whether a leader has called, and this node lacks few of its entries.
     pub(crate) fn is_near_leader(&self) -> bool {
         let next = self.log.last().map_or(0, |last| last.index + 1);

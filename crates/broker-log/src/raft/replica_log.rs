@@ -196,7 +196,7 @@ impl BrokerLog for RaftReplica {
     }
 
     fn delete_expired(&self) -> BoxFuture<'_, Result<usize, OperationError>> {
-        Box::pin(async { retention::clean(self, true, &mut None).await })
+        Box::pin(retention::clean(self, true))
     }
 
     fn start(self: Arc<Self>, tasks: &Tasks) -> Result<(), OperationError> {

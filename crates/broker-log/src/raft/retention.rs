@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_log::Role;
-use store::RetentionDecision;
+use store::{RetentionDecision, RetentionScope};
 use tokio::time::{sleep, timeout};
 
 use super::replica::RaftReplica;
@@ -16,72 +16,55 @@ use crate::OperationError;
 /// The reserve has space for so many copies of the tables: the saved tables, the snapshot, and their growth since the last snapshot.
 const RESERVED_SNAPSHOTS: u64 = 3;
 
-/// How long a follower may take to apply what its leader has, and how often that is checked.
+/// How long a follower may take to apply what its group has committed, and how often that is checked.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Deletes expired segments; at any hour when an operator requests it. Returns the number of deleted segments. `noted` carries from one
-/// periodic check to the next where a follower's expired segments end.
-pub(super) async fn clean(
-    replica: &RaftReplica,
-    asked: bool,
-    noted: &mut Option<u64>,
-) -> Result<usize, OperationError> {
-    let deleted = async { delete_expired(replica, asked, decide(replica, asked, noted).await?).await }.await;
+/// Deletes expired segments; at any hour when an operator requests it. Returns the number of deleted segments.
+pub(super) async fn clean(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
+    let deleted = delete_expired(replica, asked).await;
     let (reserve, log) = (Arc::clone(&replica.reserve), Arc::clone(&replica.log));
     replica.runtime.blocking(move || reserve.refill(RESERVED_SNAPSHOTS * log.snapshot_bytes())).await;
     deleted
 }
 
-/// The store's decision. A replica that is behind may have missed a longer `fileReservedTime`, so it deletes only if it must.
-/// A setting comes into force shortly after its entry is applied, so a follower deletes only what two checks have found expired.
-async fn decide(
-    replica: &RaftReplica,
-    asked: bool,
-    noted: &mut Option<u64>,
-) -> Result<RetentionDecision, OperationError> {
-    let decide_now = || {
+/// The store's decision. A replica that is behind may have missed a longer `fileReservedTime`, so it deletes only what its disk needs.
+async fn decide(replica: &RaftReplica, asked: bool) -> Result<RetentionDecision, OperationError> {
+    let decide_on = |scope| {
         let store = replica.store.clone();
-        replica.runtime.blocking(move || store.decide_retention(asked))
+        replica.runtime.blocking(move || store.decide_retention(scope))
     };
-    let (first, before) = (decide_now().await?, noted.take());
-    let leads = replica.log.status().borrow().role == Role::Leader && replica.lacks().is_none();
-    if asked || leads || first.is_urgent || first.delete_before.is_none() {
+    let first = decide_on(RetentionScope::of_check(asked)).await?;
+    if asked || first.delete_before.is_none() {
         return Ok(first);
     }
-    let is_current = has_caught_up(replica).await;
-    let decision = decide_now().await?;
-    *noted = decision.delete_before.filter(|_| is_current);
-    let delete_before = if decision.is_urgent { decision.delete_before } else { before.min(*noted) };
-    Ok(RetentionDecision { delete_before, ..decision })
+    let leads = replica.log.status().borrow().role == Role::Leader;
+    // A full disk does not wait for other replicas.
+    let has_log = replica.lacks().is_none() && (leads || (!first.is_urgent && has_caught_up(replica).await));
+    let is_current = has_log && replica.owner.uses_group_settings();
+    let mut decision =
+        decide_on(if is_current { RetentionScope::Due } else { RetentionScope::Needed }).await?;
+    if !decision.is_urgent {
+        // What has expired since may have done so in a pause, after the others answered.
+        decision.delete_before = decision.delete_before.min(first.delete_before);
+    }
+    Ok(decision)
 }
 
-/// Whether this follower soon applies everything that its leader has now.
+/// Whether this follower soon applies everything that its group has committed.
 async fn has_caught_up(replica: &RaftReplica) -> bool {
-    if replica.lacks().is_some() {
-        return false;
-    }
-    // After a pause or a partition, old requests of the leader arrive among the new ones.
-    let silence_max = replica.config.get().raft.election_max.duration();
-    let (heard_until, mut leader_last) = (replica.runtime.now() + 2 * silence_max, None);
-    while replica.runtime.now() < heard_until {
-        sleep(POLL_INTERVAL).await;
-        leader_last = leader_last.max(replica.log.leader_last(silence_max));
-    }
     let applied = async {
-        while replica.log.applied().0 < leader_last {
+        let Some(index) = replica.log.read_index().await else { return false };
+        while replica.log.applied().0 < Some(index) {
             sleep(POLL_INTERVAL).await;
         }
+        true
     };
-    replica.log.leader_last(silence_max).is_some() && timeout(CAUGHT_UP_WITHIN, applied).await.is_ok()
+    timeout(CAUGHT_UP_WITHIN, applied).await.unwrap_or(false)
 }
 
-async fn delete_expired(
-    replica: &RaftReplica,
-    asked: bool,
-    decision: RetentionDecision,
-) -> Result<usize, OperationError> {
-    let RetentionDecision { delete_before, early, keeps_spares, .. } = decision;
+async fn delete_expired(replica: &RaftReplica, asked: bool) -> Result<usize, OperationError> {
+    let RetentionDecision { delete_before, early, keeps_spares, .. } = decide(replica, asked).await?;
     let spares_max = match replica.config.get().raft.spare_segments_max {
         _ if !keeps_spares => 0,
         // An operator who asks for a deletion wants the space. The next segment would take that of one file anyway.

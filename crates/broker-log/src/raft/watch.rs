@@ -57,10 +57,10 @@ pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
 
 /// Deletes expired messages periodically.
 async fn keep_clean(replica: Arc<RaftReplica>) {
-    let (mut noted, mut was_logged) = (None, false);
+    let mut was_logged = false;
     loop {
         replica.runtime.grid().sleep(replica.config.get().store.clean_interval.duration()).await;
-        match retention::clean(&replica, false, &mut noted).await {
+        match retention::clean(&replica, false).await {
             Ok(_) => was_logged = false,
             Err(error) if !was_logged => {
                 tracing::warn!(%error, "retention failed; will retry");

@@ -15,7 +15,7 @@ use disk::{GroupFlush, Space};
 use parking_lot::Mutex;
 
 use super::moment::Moment;
-use super::retention::{RetentionDecision, RetentionView, Shortage, decide};
+use super::retention::{RetentionDecision, RetentionScope, RetentionView, Shortage, decide};
 use crate::commit_log::store_times::SetBacks;
 use crate::consume_queue::{ConsumeQueue, EncodedEnds, Holding, QueueEndsFile};
 use crate::error::{StoreError, unless_full};
@@ -325,7 +325,7 @@ impl Maintenance {
             // Nothing behind the last checkpoint may be deleted, and a full disk cannot wait for the next one.
             unless_full(self.checkpoint(), "a checkpoint")?;
         }
-        let decision = self.decide(&space, asked)?;
+        let decision = self.decide(&space, RetentionScope::of_check(asked))?;
         self.set_gate(space.used_ratio(), decision.writable);
         // A log that the caller writes needs a snapshot before a segment may go: only the caller deletes in it.
         let Some(position) = decision.delete_before.filter(|_| self.flush.is_some()) else { return Ok(0) };
@@ -361,8 +361,13 @@ impl Maintenance {
         Ok(if queues.used_ratio() > log.used_ratio() { queues } else { log })
     }
 
-    pub(crate) fn decide(&self, space: &Space, asked: bool) -> Result<RetentionDecision, StoreError> {
+    pub(crate) fn decide(
+        &self,
+        space: &Space,
+        scope: RetentionScope,
+    ) -> Result<RetentionDecision, StoreError> {
         let state = &self.state;
+        let (queues, log) = (self.space_of_queues()?, self.space_of_log()?);
         let retention = state.retention.read();
         let mut segments: Vec<(u64, i64)> =
             state.segments.list()?.iter().map(|info| (info.start, ms(info.modified))).collect();
@@ -380,11 +385,16 @@ impl Maintenance {
             hour: state.hooks.runtime.clock().hour(),
             used_ratio,
             excess_bytes: if is_lasting { space.above(retention.used_percent_forced) } else { 0 },
-            asked,
+            expired_bytes_max: scope.expired_bytes_max(&retention, &log, &queues),
+            asked: scope == RetentionScope::Asked,
             segments: &segments,
             keep_from: state.applied().min(covered).min(uploaded),
         };
-        Ok(decide(&retention, view))
+        let decision = decide(&retention, view);
+        if decision.early > 0 {
+            self.shortage.lock().deleted_early = Some(state.now());
+        }
+        Ok(decision)
     }
 
     /// Takes messages, or refuses them because the disk is too full.

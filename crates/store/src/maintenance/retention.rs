@@ -4,10 +4,14 @@
 
 use std::time::{Duration, Instant};
 
+use disk::Space;
+
 use crate::config::ConfigFault;
 
-/// Spare files go this far below the limits: another store on the same disk would otherwise lose messages while they take space.
-const SPARES_MARGIN_PERCENT: f64 = 10.0;
+/// Spare and expired files go this far below the limits: another store on the same disk would otherwise lose messages for them.
+const MARGIN_PERCENT: u8 = 10;
+/// A shortage continues for so many checks after an early deletion: a store that refused messages for one of them is soon short again.
+const REMEMBERED_CHECKS: u32 = 4;
 
 /// Retention keys of the broker's configuration. Source: RocketMQ 5.3.3 `MessageStoreConfig`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,14 +72,49 @@ impl RetentionConfig {
         faults
     }
 
+    /// The usage above which messages are deleted early or refused.
+    fn limit_percent(&self) -> u8 {
+        self.used_percent_forced.min(self.used_percent_refused)
+    }
+
     /// Whether a disk is so full that messages are deleted early or refused.
     pub(crate) fn is_short(&self, used_ratio: f64) -> bool {
-        used_ratio * 100.0 > f64::from(self.used_percent_forced.min(self.used_percent_refused))
+        used_ratio * 100.0 > f64::from(self.limit_percent())
     }
 
     /// Whether a disk that is so full takes messages.
     pub(crate) fn is_writable(&self, used_ratio: f64) -> bool {
         used_ratio * 100.0 <= f64::from(self.used_percent_refused)
+    }
+}
+
+/// Which expired segments a check deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RetentionScope {
+    /// Only those that a full disk needs: `fileReservedTime` may be out of date.
+    Needed,
+    /// All, if the hour or the disk's usage calls for it.
+    Due,
+    /// All, at any hour: an operator has asked.
+    Asked,
+}
+
+impl RetentionScope {
+    /// The scope of a store that has its current configuration.
+    pub fn of_check(asked: bool) -> Self {
+        if asked { Self::Asked } else { Self::Due }
+    }
+
+    /// How much of the log may count as expired, given the disks of the log and of the queues.
+    pub(crate) fn expired_bytes_max(self, config: &RetentionConfig, log: &Space, queues: &Space) -> u64 {
+        let is_short = |space: &Space| config.is_short(space.used_ratio());
+        match self {
+            Self::Due | Self::Asked => u64::MAX,
+            // The size of a segment does not tell what its deletion frees on another disk.
+            Self::Needed if is_short(queues) && (queues.total != log.total || !is_short(log)) => u64::MAX,
+            Self::Needed if is_short(log) => log.above(config.limit_percent().saturating_sub(MARGIN_PERCENT)),
+            Self::Needed => 0,
+        }
     }
 }
 
@@ -93,11 +132,20 @@ pub(crate) struct Shortage {
     /// The last check that found the disk short, and whether a later one has not.
     last_short: Instant,
     has_dipped: bool,
+    /// When this store last had to delete messages that had not expired.
+    pub(crate) deleted_early: Option<Instant>,
 }
 
 impl Shortage {
     pub(crate) fn new(opened: Instant, interval: Duration) -> Self {
-        Self { interval, earliest: opened + interval, since: None, last_short: opened, has_dipped: false }
+        Self {
+            interval,
+            earliest: opened + interval,
+            since: None,
+            last_short: opened,
+            has_dipped: false,
+            deleted_early: None,
+        }
     }
 
     /// Notes a check of the disk. Returns whether a shortage has lasted from one check to the next.
@@ -107,7 +155,9 @@ impl Shortage {
             return false;
         }
         // A dip between two periodic checks, as after this store's own deletion, ends no shortage.
-        if std::mem::take(&mut self.has_dipped) && now > self.last_short + self.interval * 3 / 2 {
+        let continues = now <= self.last_short + self.interval * 3 / 2
+            || self.deleted_early.is_some_and(|at| now <= at + self.interval * REMEMBERED_CHECKS);
+        if std::mem::take(&mut self.has_dipped) && !continues {
             self.since = None;
         }
         self.last_short = now;
@@ -128,6 +178,8 @@ pub(crate) struct RetentionView<'a> {
     pub used_ratio: f64,
     /// Bytes that must go until the used part is no more than `used_percent_forced`; 0 while the [`Shortage`] is new.
     pub excess_bytes: u64,
+    /// Segments count as expired only until they add up to this.
+    pub expired_bytes_max: u64,
     /// An operator asked for a deletion now (`DELETE_EXPIRED_COMMITLOG`).
     pub asked: bool,
     /// Segments in order: where each begins, and when it was last written, in ms.
@@ -160,15 +212,16 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
         || used > f64::from(config.used_percent_max)
         || config.delete_when.contains(&view.hour);
     let writable = config.is_writable(view.used_ratio);
-    let limit = config.used_percent_forced.min(config.used_percent_refused);
-    let keeps_spares = used + SPARES_MARGIN_PERCENT <= f64::from(limit);
+    let keeps_spares = used + f64::from(MARGIN_PERCENT) <= f64::from(config.limit_percent());
     let is_urgent = config.is_short(view.used_ratio);
     if !due {
         return RetentionDecision { delete_before: None, early: 0, writable, keeps_spares, is_urgent };
     }
     let reserved = i64::try_from(config.reserved_hours.saturating_mul(3_600_000)).unwrap_or(i64::MAX);
     let first = view.segments.first().map_or(0, |segment| segment.0);
-    let is_expired = |pair: &[(u64, i64)]| view.now >= pair[0].1.saturating_add(reserved);
+    let is_expired = |pair: &[(u64, i64)]| {
+        view.now >= pair[0].1.saturating_add(reserved) && pair[0].0 - first < view.expired_bytes_max
+    };
     // Another store on a full disk would delete unexpired segments before the next pass.
     let expired = view.segments.windows(2).take_while(|pair| forced && is_expired(pair)).count();
     let gone = view.segments.windows(2).take(config.segments_per_pass.max(expired)).take_while(|pair| {
@@ -203,6 +256,7 @@ mod tests {
             hour,
             used_ratio,
             excess_bytes: u64::MAX,
+            expired_bytes_max: u64::MAX,
             asked: false,
             segments: &segments,
             keep_from: u64::MAX,
@@ -221,6 +275,7 @@ mod tests {
                 hour: 9,
                 used_ratio,
                 excess_bytes,
+                expired_bytes_max: u64::MAX,
                 asked: false,
                 segments: &[],
                 keep_from,
@@ -254,6 +309,55 @@ mod tests {
         let checks =
             [(10_000, 0.88, false), (10_100, 0.84, false), (20_000, 0.88, true), (90_000, 0.88, true)];
         assert_shortage(&RetentionConfig::default(), &checks);
+    }
+
+    #[test]
+    fn only_a_store_that_has_just_deleted_early_does_not_wait_again() {
+        let (config, opened) = (RetentionConfig::default(), Instant::now());
+        let at = |seconds| opened + Duration::from_secs(seconds);
+        for deleted_early in [None, Some(at(20))] {
+            let mut shortage = Shortage::new(opened, Duration::from_secs(10));
+            assert!(!shortage.note(&config, 0.88, at(10)) && shortage.note(&config, 0.91, at(20)));
+            shortage.deleted_early = deleted_early;
+            assert!(!shortage.note(&config, 0.84, at(30)));
+            assert_eq!(shortage.note(&config, 0.88, at(40)), deleted_early.is_some());
+            assert!(!shortage.note(&config, 0.84, at(50)) && !shortage.note(&config, 0.88, at(70)));
+        }
+    }
+
+    #[test]
+    fn a_retention_time_that_may_be_out_of_date_deletes_only_what_a_full_disk_needs() {
+        let (config, segments) = (RetentionConfig::default(), segments(&[100; 30]));
+        for (used, before) in [(8_500, None), (8_600, Some(1_100)), (9_500, Some(2_000))] {
+            let space = Space { total: 10_000, used, available: 10_000 - used };
+            let view = RetentionView {
+                now: NOW,
+                hour: 4,
+                used_ratio: space.used_ratio(),
+                excess_bytes: 0,
+                expired_bytes_max: RetentionScope::Needed.expired_bytes_max(&config, &space, &space),
+                asked: false,
+                segments: &segments,
+                keep_from: u64::MAX,
+            };
+            assert_eq!(decide(&config, view).delete_before, before, "{used}");
+        }
+    }
+
+    #[test]
+    fn a_full_disk_that_holds_only_the_queues_needs_all_expired_segments() {
+        let disk = |total, percent| Space {
+            total,
+            used: total / 100 * percent,
+            available: total / 100 * (100 - percent),
+        };
+        let needed = |log, queues| {
+            RetentionScope::Needed.expired_bytes_max(&RetentionConfig::default(), &log, &queues)
+        };
+        assert_eq!(needed(disk(10_000, 20), disk(100, 89)), u64::MAX);
+        assert_eq!(needed(disk(10_000, 20), disk(10_000, 89)), u64::MAX);
+        assert_eq!(needed(disk(10_000, 86), disk(100, 89)), u64::MAX);
+        assert_eq!(needed(disk(10_000, 86), disk(100, 20)), 1_100);
     }
 
     #[test]
@@ -305,6 +409,7 @@ mod tests {
             hour: 4,
             used_ratio: 0.99,
             excess_bytes: u64::MAX,
+            expired_bytes_max: u64::MAX,
             asked: true,
             segments: &segments,
             keep_from: 150,
@@ -323,6 +428,7 @@ mod tests {
                 hour: 9,
                 used_ratio: 0.87,
                 excess_bytes,
+                expired_bytes_max: u64::MAX,
                 asked: false,
                 segments: &segments,
                 keep_from: u64::MAX,
@@ -343,6 +449,7 @@ mod tests {
             hour: 9,
             used_ratio: 0.87,
             excess_bytes: 300,
+            expired_bytes_max: u64::MAX,
             asked: false,
             segments: &segments,
             keep_from: u64::MAX,
@@ -359,6 +466,7 @@ mod tests {
             hour: 9,
             used_ratio: 0.1,
             excess_bytes: 0,
+            expired_bytes_max: u64::MAX,
             asked: true,
             segments: &segments,
             keep_from: u64::MAX,
@@ -375,6 +483,7 @@ mod tests {
             hour: 9,
             used_ratio: 0.95,
             excess_bytes: u64::MAX,
+            expired_bytes_max: u64::MAX,
             asked: false,
             segments: &segments,
             keep_from: u64::MAX,

@@ -16,7 +16,7 @@ use crate::consume_queue::{ConsumeQueue, QueueOffsetAssigner};
 use crate::error::StoreError;
 use crate::index::KeyIndex;
 use crate::maintenance::moment::Moment;
-use crate::maintenance::retention::RetentionDecision;
+use crate::maintenance::retention::{RetentionDecision, RetentionScope};
 use crate::recovery::startup::continue_expired;
 use crate::state::LogEnd;
 use crate::store::MessageStore;
@@ -147,9 +147,9 @@ impl MessageStore {
         self.state.light.forget_assigned();
     }
 
-    /// Which segments the log's owner may delete (Raft mode); at any hour when an operator has `asked`. It may wait for the disk.
-    pub fn decide_retention(&self, asked: bool) -> Result<RetentionDecision, StoreError> {
-        self.maintenance.decide(&self.maintenance.space_for_retention()?, asked)
+    /// Which segments the log's owner may delete (Raft mode). It may wait for the disk.
+    pub fn decide_retention(&self, scope: RetentionScope) -> Result<RetentionDecision, StoreError> {
+        self.maintenance.decide(&self.maintenance.space_for_retention()?, scope)
     }
 
     /// Removes from queues and index what the log's owner has deleted (Raft mode).
