@@ -104,6 +104,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "retention",
             "questions",
             "configured_members",
+            "read_index",
         ],
     ),
 ];
