@@ -235,14 +235,20 @@ impl MessageStore {
     }
 
     /// Calls `found` with each visible message behind `from`, in the order of the log. A message must begin or end at `from`.
-    pub fn messages_since(&self, from: u64, found: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
-        let segments = &self.state.segments;
-        let reader = LogReader::new(segments, from.max(segments.start()), self.applied());
-        let mut reader = reader.over_damage();
-        reader.walk(&mut |record| {
-            found(record.bytes);
-            Ok(true)
-        })
+    /// It skips what retention deletes meanwhile.
+    pub fn messages_since(&self, mut from: u64, found: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+        let (segments, limit) = (&self.state.segments, self.applied());
+        loop {
+            let mut reader = LogReader::new(segments, from.max(segments.start()), limit).over_damage();
+            let walked = reader.walk(&mut |record| {
+                found(record.bytes);
+                Ok(true)
+            });
+            from = reader.position();
+            if from >= segments.start() {
+                return walked;
+            }
+        }
     }
 
     /// The last visible message and where it lies, while the log has one.

@@ -59,6 +59,22 @@ fn expired_segments_go_and_queues_and_index_follow() {
 }
 
 #[test]
+fn a_walk_through_the_log_continues_behind_what_is_deleted_meanwhile() {
+    let rig = filled();
+    expire(&rig);
+    let (mut seen, mut kept) = (Vec::new(), Vec::new());
+    let mut found = |record: &[u8]| {
+        if seen.is_empty() {
+            assert!(rig.store().clean(true).unwrap() >= 5);
+        }
+        seen.push(record.to_vec());
+    };
+    rig.store().messages_since(0, &mut found).unwrap();
+    rig.store().messages_since(0, &mut |record| kept.push(record.to_vec())).unwrap();
+    assert!(!kept.is_empty() && seen.ends_with(&kept), "{} seen, {} kept", seen.len(), kept.len());
+}
+
+#[test]
 fn a_queue_whose_messages_are_all_gone_goes_on_where_it_was() {
     let mut rig = Rig::new(FlushDiskType::Async);
     for _ in 0..47 {
