@@ -390,11 +390,7 @@ impl Maintenance {
             segments: &segments,
             keep_from: state.applied().min(covered).min(uploaded),
         };
-        let decision = decide(&retention, view);
-        if decision.early > 0 {
-            self.shortage.lock().deleted_early = Some(state.now());
-        }
-        Ok(decision)
+        Ok(decide(&retention, view))
     }
 
     /// Takes messages, or refuses them because the disk is too full.

@@ -10,7 +10,7 @@ use crate::config::ConfigFault;
 
 /// Spare and expired files go this far below the limits: another store on the same disk would otherwise lose messages for them.
 const MARGIN_PERCENT: u8 = 10;
-/// A shortage continues for so many checks after an early deletion: a store that refused messages for one of them is soon short again.
+/// A shortage continues for so many checks after a refusal of messages: the dip that it causes ends with it.
 const REMEMBERED_CHECKS: u32 = 4;
 
 /// Retention keys of the broker's configuration. Source: RocketMQ 5.3.3 `MessageStoreConfig`.
@@ -132,8 +132,8 @@ pub(crate) struct Shortage {
     /// The last check that found the disk short, and whether a later one has not.
     last_short: Instant,
     has_dipped: bool,
-    /// When this store last had to delete messages that had not expired.
-    pub(crate) deleted_early: Option<Instant>,
+    /// When a shortage that had lasted last made this store refuse messages.
+    refused: Option<Instant>,
 }
 
 impl Shortage {
@@ -144,7 +144,7 @@ impl Shortage {
             since: None,
             last_short: opened,
             has_dipped: false,
-            deleted_early: None,
+            refused: None,
         }
     }
 
@@ -156,14 +156,18 @@ impl Shortage {
         }
         // A dip between two periodic checks, as after this store's own deletion, ends no shortage.
         let continues = now <= self.last_short + self.interval * 3 / 2
-            || self.deleted_early.is_some_and(|at| now <= at + self.interval * REMEMBERED_CHECKS);
+            || self.refused.is_some_and(|at| now <= at + self.interval * REMEMBERED_CHECKS);
         if std::mem::take(&mut self.has_dipped) && !continues {
             self.since = None;
         }
         self.last_short = now;
         let since = *self.since.get_or_insert_with(|| now.max(self.earliest));
         // The next check counts although it may come a little early.
-        now >= since + (self.interval - self.interval / 20)
+        let has_lasted = now >= since + (self.interval - self.interval / 20);
+        if has_lasted && !config.is_writable(used_ratio) {
+            self.refused = Some(now);
+        }
+        has_lasted
     }
 }
 
@@ -312,17 +316,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_store_that_has_just_deleted_early_does_not_wait_again() {
-        let (config, opened) = (RetentionConfig::default(), Instant::now());
-        let at = |seconds| opened + Duration::from_secs(seconds);
-        for deleted_early in [None, Some(at(20))] {
-            let mut shortage = Shortage::new(opened, Duration::from_secs(10));
-            assert!(!shortage.note(&config, 0.88, at(10)) && shortage.note(&config, 0.91, at(20)));
-            shortage.deleted_early = deleted_early;
-            assert!(!shortage.note(&config, 0.84, at(30)));
-            assert_eq!(shortage.note(&config, 0.88, at(40)), deleted_early.is_some());
-            assert!(!shortage.note(&config, 0.84, at(50)) && !shortage.note(&config, 0.88, at(70)));
+    fn only_a_store_whose_wait_has_just_ended_in_a_refusal_does_not_wait_again() {
+        for (peak, has_refused) in [(0.89, false), (0.91, true)] {
+            let checks = [
+                (10_000, 0.88, false),
+                (20_000, peak, true),
+                (30_000, 0.84, false),
+                (40_000, 0.88, has_refused),
+                (50_000, 0.84, false),
+                (70_000, 0.88, false),
+            ];
+            assert_shortage(&RetentionConfig::default(), &checks);
         }
+        let checks = [(10_000, 0.91, false), (20_000, 0.84, false), (30_000, 0.88, false)];
+        assert_shortage(&RetentionConfig::default(), &checks);
     }
 
     #[test]
