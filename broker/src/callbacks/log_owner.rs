@@ -30,7 +30,12 @@ impl LogOwner for BrokerOwner {
     fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreOrigin) -> Result<(), OperationError> {
         // A master that waits for its slave must not acknowledge what only the master is known to have.
         if origin == StoreOrigin::Classic && self.config.get().store.broker_role != BrokerRole::SyncMaster {
-            self.begins_to_lead(store, store.unanswered_before(store.applied())?);
+            // Retention may delete what this reads.
+            let answered = store.unanswered_before(store.applied()).unwrap_or_else(|error| {
+                tracing::warn!(%error, "deduplication is incomplete; retried sends may be stored twice");
+                store.applied()
+            });
+            self.begins_to_lead(store, answered);
         }
         self.features.iter().try_for_each(|feature| feature.store_opened(store, origin))
     }
