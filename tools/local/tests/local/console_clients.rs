@@ -68,6 +68,8 @@ fn only_settings_that_differ_from_their_defaults_are_listed() {
     let listed = browser.read(
         "[...document.querySelectorAll('tbody td:first-child')].map((cell) => cell.innerText).join(' ')",
     );
+    // The broker takes another port than the default if that is in use.
+    let listed = listed.replace(" haListenPort", "");
     assert_eq!(
         listed,
         "bindAddress brokerName fileReservedTime grpcServerPort listenPort namesrvAddr storePathRootDir"
