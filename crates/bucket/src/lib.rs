@@ -3,8 +3,12 @@
 //! A [`Bucket`] stands for everything below one prefix, and keys are relative to it. No operation is conditional, because some
 //! servers ignore conditions. A bucket does not check the bytes that it returns: the caller has checksums.
 
+#[cfg(feature = "open")]
 mod directory;
 mod memory;
+#[cfg(feature = "open")]
+mod open;
+#[cfg(feature = "open")]
 mod s3;
 mod settings;
 
@@ -15,7 +19,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 pub use memory::{Fault, MemoryBucket, Moment, Operation};
-pub use settings::{Credentials, Place, S3Settings, Settings, is_endpoint, is_name, open, takes_path_style};
+#[cfg(feature = "open")]
+pub use open::open;
+pub use settings::{Credentials, Place, S3Settings, Settings, is_endpoint, is_name, takes_path_style};
 
 /// The size of each part of an upload but the last. S3 allows 10,000 parts, and some servers want them equal.
 pub const PART_BYTES: usize = 16 << 20;

@@ -1,17 +1,11 @@
-//! Where a bucket is, and how it is opened.
+//! Where a bucket is.
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use disk::Disk;
 use url::Url;
 
-use crate::directory::DirectoryBucket;
-use crate::s3::S3Bucket;
-use crate::{Bucket, BucketError};
-
-/// Everything that [`open`] needs.
+/// Everything that `open` needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// The object store.
@@ -86,29 +80,6 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Opens a bucket. This reads credentials and certificates, makes no request, and needs no runtime.
-///
-/// The operations of an S3 bucket need a tokio runtime with time and I/O. Those of a directory use `disk`, and block their thread.
-pub fn open(settings: &Settings, disk: Arc<dyn Disk>) -> Result<Arc<dyn Bucket>, BucketError> {
-    let Settings { place, prefix } = settings;
-    let location = match place {
-        Place::S3(s3) => format!("s3://{}/{prefix}", s3.bucket),
-        Place::Directory(base) => format!("{}/{prefix}", base.display()),
-        Place::Handed => format!("memory:{prefix}"),
-    };
-    let refused = |reason: String| BucketError::Failed { action: "open", object: location.clone(), reason };
-    check_key(prefix).map_err(refused)?;
-    Ok(match place {
-        Place::S3(s3) => Arc::new(S3Bucket::open(s3, prefix, location.clone()).map_err(refused)?),
-        Place::Directory(base) => {
-            Arc::new(DirectoryBucket::open(disk, base, prefix, location.clone()).map_err(refused)?)
-        }
-        Place::Handed => {
-            return Err(refused("objectStoreEndpoint=memory is for simulations: set a URL".to_owned()));
-        }
-    })
-}
-
 /// Whether a text can stand between two `/` of a key.
 pub fn is_name(text: &str) -> bool {
     !matches!(text, "" | "." | "..") && !text.contains(|c: char| c == '/' || c.is_control())
@@ -132,6 +103,7 @@ pub fn takes_path_style(endpoint: &str) -> bool {
 }
 
 /// Refuses a key that could leave the prefix.
+#[cfg(feature = "open")]
 pub(crate) fn check_key(key: &str) -> Result<(), String> {
     if key.split('/').all(is_name) {
         return Ok(());
