@@ -1,8 +1,10 @@
 //! Writes metrics with the labels that all metrics of a broker have, and limits the lines of each.
 
 use std::fmt;
+use std::time::Duration;
 
 use daemon::metrics::{DescriptorEncoder, Labels, write_counter, write_gauge, write_histogram};
+use runtime::Durations;
 
 /// One line of a metric: its own labels, and its value.
 pub(super) type Line<T> = (Labels, T);
@@ -64,6 +66,14 @@ impl<'p> Page<'p> {
 /// Labels from texts.
 pub(super) fn labels(labels: &[(&'static str, &str)]) -> Labels {
     labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect()
+}
+
+/// Durations as multiples of a unit.
+pub(super) fn classes_in(unit: Duration, durations: &Durations) -> Classes {
+    let in_unit = |duration: Duration| duration.div_duration_f64(unit);
+    let classes =
+        durations.classes.iter().map(|(bound, count)| (bound.map_or(f64::INFINITY, in_unit), *count));
+    (classes.collect(), in_unit(durations.sum))
 }
 
 /// A boolean as a label.

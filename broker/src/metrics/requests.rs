@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use protocol::{RequestCode, ResponseCode};
+use runtime::Durations;
 
-use super::lines::{Classes, Line, Page, labels, truth};
-use crate::request::{BOUNDS_MS, Durations, Outcome, RpcLatency};
+use super::lines::{Classes, Line, Page, classes_in, labels, truth};
+use crate::request::{Outcome, RpcLatency};
 use crate::stats::RecentRefusals;
 
 pub(super) fn write_refusals(refusals: &RecentRefusals, page: &mut Page<'_>) -> fmt::Result {
@@ -42,8 +44,7 @@ pub(super) fn write(latency: &RpcLatency, page: &mut Page<'_>) -> fmt::Result {
 }
 
 fn classes(durations: &Durations) -> Classes {
-    let bounds = BOUNDS_MS.iter().map(|bound| *bound as f64).chain([f64::INFINITY]);
-    (bounds.zip(durations.classes).collect(), durations.sum.as_secs_f64() * 1_000.0)
+    classes_in(Duration::from_millis(1), durations)
 }
 
 /// The latency of requests that create or change topics and consumer groups. RocketMQ has these metrics in addition to those of
@@ -53,8 +54,10 @@ fn write_creations(all: &[(i32, Outcome, Durations)], page: &mut Page<'_>) -> fm
         let mut by_status: BTreeMap<&str, Durations> = BTreeMap::new();
         for (_, outcome, durations) in all.iter().filter(|(code, ..)| wanted == *code) {
             let status = if ResponseCode::Success == outcome.response { "success" } else { "failure" };
-            let known = by_status.entry(status).or_default();
-            *known = known.and(durations);
+            by_status
+                .entry(status)
+                .and_modify(|known| known.merge(durations))
+                .or_insert_with(|| durations.clone());
         }
         let line = |(status, durations): (&str, Durations)| {
             let own = [&[("invocation_status", status)], more].concat();

@@ -6,15 +6,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use protocol::ResponseCode;
-use runtime::Runtime;
+use runtime::{Durations, Histogram, Runtime};
 
-/// Upper bounds in ms.
-pub(crate) const BOUNDS_MS: [u64; 9] = [1, 3, 5, 7, 10, 100, 1_000, 2_000, 3_000];
+const BOUNDS_US: &[u64] = &[1_000, 3_000, 5_000, 7_000, 10_000, 100_000, 1_000_000, 2_000_000, 3_000_000];
 
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,47 +28,16 @@ pub(crate) struct Outcome {
 const SUCCESS: Outcome =
     Outcome { response: ResponseCode::Success.number(), is_long_polling: false, is_oneway: false };
 
-/// Durations by class.
-#[derive(Debug, Default)]
-struct Histogram {
-    classes: [AtomicU64; BOUNDS_MS.len() + 1],
-    micros: AtomicU64,
-}
-
-/// A histogram at one moment.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Durations {
-    /// The number of durations up to each bound and above the one before; at the end those above all bounds.
-    pub(crate) classes: [u64; BOUNDS_MS.len() + 1],
-    /// The sum of all durations.
-    pub(crate) sum: Duration,
-}
-
-impl Durations {
-    /// The sum of both.
-    pub(crate) fn and(&self, others: &Self) -> Self {
-        let classes = std::array::from_fn(|class| self.classes[class] + others.classes[class]);
-        Self { classes, sum: self.sum + others.sum }
-    }
-}
-
-impl Histogram {
-    fn add(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.classes[BOUNDS_MS.partition_point(|bound| bound * 1_000 < micros)].fetch_add(1, Relaxed);
-        self.micros.fetch_add(micros, Relaxed);
-    }
-
-    fn read(&self) -> Durations {
-        let classes = std::array::from_fn(|class| self.classes[class].load(Relaxed));
-        Durations { classes, sum: Duration::from_micros(self.micros.load(Relaxed)) }
-    }
-}
-
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct OfCode {
     success: Histogram,
     others: Mutex<BTreeMap<Outcome, Histogram>>,
+}
+
+impl Default for OfCode {
+    fn default() -> Self {
+        Self { success: Histogram::new(BOUNDS_US), others: Mutex::default() }
+    }
 }
 
 /// The durations of all requests of one broker.
@@ -106,7 +73,7 @@ impl RpcLatency {
             let others = of_code.others.lock();
             all.extend(others.iter().map(|(outcome, durations)| (*code, *outcome, durations.read())));
         }
-        all.retain(|(_, _, durations)| durations.classes.iter().any(|count| *count > 0));
+        all.retain(|(_, _, durations)| durations.count() > 0);
         all.sort_unstable_by_key(|(code, outcome, _)| (*code, *outcome));
         all
     }
@@ -121,7 +88,7 @@ impl Timer {
             of_code.success.add(took);
         } else {
             // There are at most as many outcomes as response codes, which this broker defines.
-            of_code.others.lock().entry(outcome).or_default().add(took);
+            of_code.others.lock().entry(outcome).or_insert_with(|| Histogram::new(BOUNDS_US)).add(took);
         }
     }
 }
@@ -140,10 +107,5 @@ mod tests {
         let read = latency.read();
         let counts: Vec<_> = read.iter().map(|(code, outcome, _)| (*code, outcome.response)).collect();
         assert_eq!(counts, [(11, 0), (11, 19)]);
-        let histogram = Histogram::default();
-        for micros in [0, 1_000, 1_001, 3_000_000, 3_000_001] {
-            histogram.add(Duration::from_micros(micros));
-        }
-        assert_eq!(histogram.read().classes, [2, 1, 0, 0, 0, 0, 0, 0, 1, 1]);
     }
 }
