@@ -9,7 +9,7 @@
 //! Each folder uses only those to its left:
 //!
 //! ```text
-//! error, fatal, status <- storage <- net <- membership <- repair <- consensus <- start, retention, raft_log
+//! error, fatal, stages, status <- storage <- net <- membership <- repair <- consensus <- start, retention, raft_log
 //! ```
 
 mod backfill;
@@ -30,6 +30,7 @@ mod questions;
 mod raft_log;
 mod repair;
 mod retention;
+mod stages;
 mod stalls;
 mod start;
 mod status;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use disk::SyncPace;
+use runtime::Durations;
 
 use crate::raft_log::RaftLog;
 
@@ -15,6 +16,11 @@ impl RaftLog {
     /// How the log's syncs go now.
     pub fn sync_pace(&self) -> SyncPace {
         self.replica.log.sync_pace()
+    }
+
+    /// How long entries have stayed in each stage of the log, with its name.
+    pub fn stages(&self) -> [(&'static str, Durations); 5] {
+        self.replica.log.stages.read()
     }
 
     /// Whether this process was stalled for a moment, and may be reading messages that came meanwhile.

@@ -98,6 +98,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "error",
             "status",
             "fatal",
+            "stages",
             "storage",
             "config",
             "net",

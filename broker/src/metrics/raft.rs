@@ -1,10 +1,11 @@
 //! Replication: the Raft group as this replica sees it, or a master and its slaves.
 
 use std::fmt;
+use std::time::Duration;
 
 use protocol::body::{HAConnectionRuntimeInfo, RaftPeerStatus, RaftStatusBody};
 
-use super::lines::{Line, Page, labels};
+use super::lines::{Line, Page, classes_in, labels};
 use crate::parts::BrokerParts;
 
 /// The roles of a replica.
@@ -64,6 +65,10 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
     let given = replica.gave_away_for();
     let given = given.map(|(reason, count)| (labels(&[("node", &status.node), ("reason", reason)]), count));
     page.counter("rocketmq_raft_lead_given_away", help, given.into())?;
+    let stages = replica.raft_log().stages().map(|(stage, durations)| {
+        (labels(&[("node", &status.node), ("stage", stage)]), classes_in(Duration::from_secs(1), &durations))
+    });
+    page.histogram("rocketmq_raft_stage_seconds", "time in each stage of the replicated log", stages.into())?;
     let of_standby = |millis: i64| {
         let seconds = if millis < 0 { -1.0 } else { millis as f64 / 1_000.0 };
         Vec::from_iter(status.is_standby().then(|| (of_node(), seconds)))

@@ -142,8 +142,17 @@ async fn a_groups_figures_are_what_happened_and_name_every_live_replica() {
         assert_eq!(peer.broker_address, trio.address(number));
     }
     compare(trio.replicas[leader].as_ref().expect("it runs"), before_ms).await;
+    let passed = |page: &str, stage: &str| {
+        sum(page, "rocketmq_raft_stage_seconds_count", &[&format!("stage=\"{stage}\"")])
+    };
+    until_asked("entries have passed every stage at the leader", async || {
+        let page = page(trio.running(leader)).await;
+        ["queue", "commit", "write", "sync", "apply"].iter().all(|stage| passed(&page, stage) > 0.0)
+    })
+    .await;
     for follower in (0..3).filter(|number| *number != leader) {
         let page = page(trio.running(follower)).await;
+        assert!(passed(&page, "write") > 0.0, "{page}");
         for counted_once in ["rocketmq_consumer_lag", "rocketmq_half_messages", "rocketmq_timer"] {
             assert!(!page.contains(counted_once), "a follower shows {counted_once} too:\n{page}");
         }

@@ -46,7 +46,8 @@ pub(crate) struct Batcher {
 
 #[derive(Debug, Default)]
 struct Queue {
-    items: VecDeque<(EntryKind, Proposal)>,
+    /// Each with the time of its arrival.
+    items: VecDeque<(EntryKind, Proposal, Instant)>,
     bytes: usize,
     /// System commands among the items.
     commands: usize,
@@ -67,14 +68,14 @@ impl Queue {
             || self.commands > 0
     }
 
-    fn push(&mut self, kind: EntryKind, proposal: Proposal) {
+    fn push(&mut self, kind: EntryKind, proposal: Proposal, now: Instant) {
         let bytes = proposal.records.len();
         self.bytes += bytes;
         if kind == EntryKind::System {
             self.commands += 1;
             self.command_bytes += bytes;
         }
-        self.items.push_back((kind, proposal));
+        self.items.push_back((kind, proposal, now));
     }
 
     /// Whether the queue has no room for this many bytes.
@@ -96,17 +97,17 @@ impl Queue {
 
     /// Takes the next entry's proposals.
     fn take(&mut self, limits: &Limits) -> Option<(EntryKind, Batch)> {
-        let (kind, first) = self.items.pop_front()?;
+        let (kind, first, _) = self.items.pop_front()?;
         let (mut bytes, mut records) = (first.records.len(), first.count);
         let mut batch =
             Batch { proposals: Vec::with_capacity(self.items.len().min(limits.records_max as usize) + 1) };
         batch.proposals.push(first);
         while kind == EntryKind::Records
-            && let Some((EntryKind::Records, next)) = self.items.front()
+            && let Some((EntryKind::Records, next, _)) = self.items.front()
             && bytes + next.records.len() <= limits.bytes_max
             && records.saturating_add(next.count) <= limits.records_max
         {
-            let Some((_, next)) = self.items.pop_front() else { break };
+            let Some((_, next, _)) = self.items.pop_front() else { break };
             bytes += next.records.len();
             records += next.count;
             batch.proposals.push(next);
@@ -208,6 +209,7 @@ impl Batcher {
     /// Queues a proposal. The calling thread may have lost its core for seconds since `admit`: meanwhile another node may have led,
     /// and this one may lead again. A proposal of the old term was made without knowledge of that.
     fn enqueue(&self, term: u64, kind: EntryKind, proposal: Proposal) {
+        let now = self.replica.runtime.now();
         let mut queue = self.queue.lock();
         // When the term changes, `run` refuses the queue under this lock, so no proposal of an old term gets in between.
         let refused = if self.term.load(Ordering::Acquire) != term && !planted(Bug::ProposalOutlivesTerm) {
@@ -221,7 +223,7 @@ impl Batcher {
             drop(queue);
             return proposal.ticket.done(Err(reason));
         }
-        queue.push(kind, proposal);
+        queue.push(kind, proposal, now);
         let is_awaited = queue.is_awaited(&self.limits);
         drop(queue);
         if is_awaited {
@@ -265,7 +267,10 @@ impl Batcher {
             return None;
         }
         queue.wanted = None;
+        let &(.., arrived) = queue.items.front()?;
         let (kind, batch) = queue.take(&self.limits)?;
+        drop(queue);
+        self.replica.log.stages.queue.add(self.replica.runtime.now() - arrived);
         Some(ProposedBatch::new(kind, batch))
     }
 
@@ -293,7 +298,7 @@ impl Batcher {
             (queue.bytes, queue.commands, queue.command_bytes) = (0, 0, 0);
             std::mem::take(&mut queue.items)
         };
-        for (_, proposal) in items {
+        for (_, proposal, _) in items {
             proposal.ticket.done(Err(reason.clone()));
         }
     }
@@ -321,7 +326,9 @@ impl Answer {
             Ok(response) => {
                 *response.data.lock() = self.batch.completions();
                 let replica = &self.batcher.replica;
-                replica.commits.lock().add(replica.runtime.now() - self.submitted);
+                let took = replica.runtime.now() - self.submitted;
+                replica.commits.lock().add(took);
+                replica.log.stages.commit.add(took);
             }
             Err(ClientWriteError::ForwardToLeader(forward)) => {
                 self.batch.refuse(&ProposeError::NotLeader { leader: forward.leader_id });
@@ -377,7 +384,7 @@ mod tests {
         for _ in 0..count {
             let proposal =
                 Proposal { records: BytesMut::zeroed(bytes), count: 1, ticket: Box::new(Ignoring) };
-            queue.push(kind, proposal);
+            queue.push(kind, proposal, Instant::now());
         }
         queue
     }
@@ -408,7 +415,7 @@ mod tests {
         let proposal = || Proposal { records: BytesMut::zeroed(1), count: 1, ticket: Box::new(Ignoring) };
         let mut woken = Vec::new();
         for _ in 0..3 {
-            queue.push(EntryKind::Records, proposal());
+            queue.push(EntryKind::Records, proposal(), Instant::now());
             woken.push(queue.is_awaited(&LIMITS));
         }
         assert_eq!(woken, [false, true, false]);
@@ -479,6 +486,7 @@ mod tests {
         queue.push(
             EntryKind::System,
             Proposal { records: BytesMut::zeroed(7), count: 1, ticket: Box::new(Ignoring) },
+            Instant::now(),
         );
         let (kind, first) = queue.take(&LIMITS).unwrap();
         assert_eq!((kind, first.proposals.len(), queue.bytes, queue.commands), (EntryKind::Records, 2, 7, 1));

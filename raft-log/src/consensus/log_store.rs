@@ -160,11 +160,13 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let began = self.replica.runtime.now();
         let mut entries = entries.into_iter().peekable();
         let is_from_leader = entries.peek().is_some_and(|entry| matches!(entry.payload, Payload::Stored(_)));
         let plan = self.log.plan(entries.map(NewEntry::from), &mut **self.stamper.get_mut());
         let plan = self.fail(plan)?;
         self.once_there_is_room(|| self.log.write(&plan)).await?;
+        self.log.stages.write.add(self.replica.runtime.now() - began);
         let written = |end| self.callbacks.written(end, callback);
         if !is_from_leader {
             self.log.commit(plan, written);

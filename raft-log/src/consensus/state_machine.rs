@@ -108,7 +108,9 @@ impl StateMachine {
         if let Some((header, applied)) = stored {
             self.applied_crc = header.crc;
             self.applied_end = applied.end;
+            let began = self.replica.runtime.now();
             self.sink.get_mut().applied(applied, completions).map_err(LogError::Sink)?;
+            self.replica.log.stages.apply.add(self.replica.runtime.now() - began);
             self.publish();
             if header.kind == EntryKind::Blank && id.node == self.replica.node {
                 self.replica.blank_applied(id.term);

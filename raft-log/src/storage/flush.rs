@@ -11,6 +11,7 @@ use disk::{Bug, DiskError, GroupFlush, Segments, SyncPace, planted};
 use parking_lot::Mutex;
 use runtime::Runtime;
 
+use crate::stages::Stages;
 use crate::storage::slot_file::SlotFile;
 
 /// ASYNC_FLUSH syncs early when this much is not synced yet: with more, the kernel would slow down the thread that appends.
@@ -48,16 +49,19 @@ impl Flusher {
         end: u64,
         segments: Arc<Segments>,
         durable_mark: Arc<Mutex<SlotFile>>,
+        stages: Arc<Stages>,
         on_flushed: OnFlushed,
     ) -> Result<Self, DiskError> {
-        let mut marked = end;
+        let (mut marked, clock) = (end, runtime.clone());
         let sync = move |from, to| {
+            let began = clock.now();
             if !planted(Bug::EntryUnsynced) {
                 segments.sync(from, to)?;
             }
             let is_far =
                 segments.segment_start(to) != segments.segment_start(marked) || to > marked + MARK_BYTES;
             durable_mark.lock().write(&to.to_be_bytes(), is_far)?;
+            stages.sync.add(clock.now() - began);
             marked = if is_far { to } else { marked.min(to) };
             Ok(())
         };

@@ -18,6 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use runtime::Runtime;
 
 use crate::error::LogError;
+use crate::stages::Stages;
 use crate::storage::codec;
 use crate::storage::entry::StoredEntry;
 use crate::storage::entry_header::{EntryHeader, EntryId};
@@ -54,6 +55,7 @@ pub(crate) struct Log {
     /// Entries before this position are checked when they are read, however new they are.
     doubted_below: AtomicU64,
     pub(super) flusher: Flusher,
+    pub(crate) stages: Arc<Stages>,
     pub(super) checkpoints: RecoveryCheckpoints,
     /// The machine went down while the log ran in ASYNC_FLUSH, and may have lost entries that were acknowledged.
     pub(crate) lost_power: bool,

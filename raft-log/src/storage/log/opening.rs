@@ -14,6 +14,7 @@ use runtime::Runtime;
 
 use super::{Log, Tail};
 use crate::error::LogError;
+use crate::stages::Stages;
 use crate::storage::codec;
 use crate::storage::entry_header::EntryId;
 use crate::storage::flush::{FlushMode, Flusher, OnFlushed};
@@ -74,12 +75,14 @@ impl Log {
         }
         let durable_mark = Arc::new(Mutex::new(durable_mark));
         let mode = (opening.flush, opening.flush_interval);
+        let stages = Arc::<Stages>::default();
         let flusher = Flusher::start(
             &runtime,
             mode,
             found.end,
             segments.clone(),
             durable_mark.clone(),
+            stages.clone(),
             opening.on_flushed,
         )?;
         let tail = Tail {
@@ -105,6 +108,7 @@ impl Log {
             tail: RwLock::new(tail),
             doubted_below: 0.into(),
             flusher,
+            stages,
             checkpoints,
             lost_power,
             lost_copy: before.is_resetting && before.purged.is_none(),
