@@ -102,10 +102,10 @@ impl<'a> DispatchBatch<'a> {
     /// Takes the next record of the log.
     pub(crate) fn add(&mut self, record: &Record<'_>) -> Result<(), StoreError> {
         self.records += 1;
-        add_light(&mut self.light, record);
+        let properties = IndexedProperties::of(record.properties);
+        add_light(&mut self.light, record, || properties.tags_hash());
         let Some(at) = self.find_queue(record)? else { return Ok(()) };
         let queue = &self.queues[at];
-        let properties = IndexedProperties::of(record.properties);
         if self.state.index.is_some() && record.is_indexed() {
             let keys = &mut self.keys;
             properties.each_key(queue.topic_hash(), |hash| {

@@ -40,15 +40,15 @@ fn first_offset(state: &StoreState, name: &str, position: u64) -> u64 {
     if is_raised { position / RECORD_BYTES_MIN } else { 0 }
 }
 
-/// Adds what a record means for light queues.
+/// Adds what a record means for light queues. `tags_code` is called only if it is in some.
 #[inline]
-pub(crate) fn add_light(batch: &mut LightBatch, record: &Record<'_>) {
+pub(crate) fn add_light(batch: &mut LightBatch, record: &Record<'_>, tags_code: impl FnOnce() -> i64) {
     let physical_offset = record.physical_offset;
     let Some(places) = light::places(record.properties, physical_offset) else { return };
     if record.topic == light::EXPIRY_TOPIC.as_bytes() {
         return batch.add_expiries(physical_offset, record.body);
     }
-    let tags_code = record.tags_code();
+    let tags_code = tags_code();
     let unit = ConsumeQueueUnit { physical_offset, bytes: record.bytes.len() as u32, tags_code };
     for (name, offset) in places.filter(|_| record.is_queued()) {
         batch.add_message(name, offset.min(light::OFFSET_MAX), unit, record.store_timestamp);
@@ -58,7 +58,7 @@ pub(crate) fn add_light(batch: &mut LightBatch, record: &Record<'_>) {
 /// The same for records that lie back to back.
 pub(crate) fn add_all_light(batch: &mut LightBatch, mut records: &[u8]) {
     while let Some(record) = Record::parse(records) {
-        add_light(batch, &record);
+        add_light(batch, &record, || record.tags_code());
         records = &records[record.bytes.len()..];
     }
 }
@@ -73,7 +73,7 @@ pub(crate) fn walk_light(
     let mut batch = LightBatch::default();
     let mut reader = LogReader::new(segments, from.max(segments.start()).min(to), to).over_lost();
     reader.walk(&mut |record| {
-        add_light(&mut batch, record);
+        add_light(&mut batch, record, || record.tags_code());
         if batch.len() >= WALKED_TOGETHER {
             take(&mut batch)?;
             batch.clear();

@@ -130,7 +130,7 @@ impl<'a> Record<'a> {
 
     /// The hash of its tags.
     pub fn tags_code(&self) -> i64 {
-        IndexedProperties::of(self.properties).tags_code(false, 0, &[])
+        IndexedProperties::of(self.properties).tags_hash()
     }
 
     /// Whether its tags differ from the code in its unit because the record is damaged: a flipped bit of the properties explains the
@@ -204,6 +204,11 @@ impl<'a> IndexedProperties<'a> {
             let delay = delay_levels[level - 1].as_millis();
             return store_timestamp.saturating_add(i64::try_from(delay).unwrap_or(i64::MAX));
         }
+        self.tags_hash()
+    }
+
+    /// The hash of the tags.
+    pub(crate) fn tags_hash(&self) -> i64 {
         self.tags.map_or(0, tags::tags_code)
     }
 
