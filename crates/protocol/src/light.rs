@@ -6,8 +6,6 @@
 //! Always true: a record is in light queues only if its last property is [`POSITION`], and names the record's own position in the log.
 //! So a copy of the record is in none, whichever release makes it, and neither is a record whose properties came from a client.
 
-use std::io::Write;
-
 use crate::error::NameError;
 use crate::properties::{self, INNER_MULTI_DISPATCH, INNER_MULTI_QUEUE_OFFSET};
 use crate::topic::LMQ_PREFIX;
@@ -135,14 +133,18 @@ fn last_values(text: &[u8]) -> Option<(&str, &str, &str)> {
 pub fn stamp(text: &mut [u8], position: u64, mut next: impl FnMut(&str) -> u64) {
     let Some((queues, reserved, _)) = last_values(text).filter(|_| is_reserved(text)) else { return };
     let mut end = Vec::with_capacity(reserved.len() + BEFORE_POSITION.len() + POSITION_DIGITS);
+    let mut digits = itoa::Buffer::new();
     for queue in queues.split(',') {
         let offset = if queue.is_empty() { 0 } else { next(queue).min(OFFSET_MAX) };
-        let _ = write!(end, "{offset},");
+        end.extend_from_slice(digits.format(offset).as_bytes());
+        end.push(b',');
     }
     end.pop();
     let Some(unused) = reserved.len().checked_sub(end.len()) else { return };
     end.extend_from_slice(BEFORE_POSITION);
-    let _ = write!(end, "{position:0width$}", width = unused + POSITION_DIGITS);
+    let position = digits.format(position);
+    end.resize(end.len() + unused + POSITION_DIGITS - position.len(), b'0');
+    end.extend_from_slice(position.as_bytes());
     let to = text.len() - 1;
     text[to - end.len()..to].copy_from_slice(&end);
 }
