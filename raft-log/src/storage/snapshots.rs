@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use disk::{Disk, DiskError, read_or_bak, replace_file, take_directory};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::error::LogError;
 use crate::storage::codec;
@@ -30,7 +30,13 @@ pub(crate) struct Snapshot {
     /// A new replica copies the segments' raw bytes from here to `next_position`; equal to it when there are none to copy.
     pub(crate) first_position: u64,
     /// The sink's system state.
+    #[serde(serialize_with = "in_one_piece")]
     pub(crate) state: Vec<u8>,
+}
+
+/// The same encoding as that of a sequence, which serde writes with one call for each byte.
+fn in_one_piece<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 /// The system state at one position of the log, not encoded yet. Encoding takes time in proportion to the state's size, so it
