@@ -1,6 +1,7 @@
 //! How a store is opened: which process may open it, what is recovered, and in which order its parts start.
 //!
-//! Always true: one process at a time works in a directory; while `abort` exists the store is open, or was not closed.
+//! Always true: one process at a time works in a directory; while `abort` exists the store is open, was not closed, or
+//! lacks units in the files of its queues.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -201,7 +202,7 @@ fn lock(config: &StoreConfig, disk: &dyn Disk) -> Result<DiskLock, StoreError> {
     })
 }
 
-/// While this file exists the store is open, or was not closed.
+/// While this file exists the store is open, was not closed, or lacks units in the files of its queues.
 fn make_abort(disk: &dyn Disk, path: &std::path::Path) -> Result<(), StoreError> {
     let failed = |error| DiskError::io("create", path, error);
     disk.open(path, OpenHow::Create).map_err(failed)?;
