@@ -4,22 +4,41 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from beside.brokers import Keys
-from beside.cluster import SYNCED, Outcome, cluster_in, group, master, middle
+from beside.cases import lite
+from beside.cluster import SYNCED, Cluster, Outcome, cluster_in, group, master, middle, number_in
+from beside.processes import output_of
 from beside.run import Case, Cell, Run, beside
 
 TABLE = "Beside another build"
+Loads = Callable[[Cluster], dict[str, Outcome]]
 
 
-def compare(kind: str, layout: Callable[[], list[Keys]], keys: Keys, run: Run) -> Iterator[Cell]:
-    def loads(broker: object) -> dict[str, Outcome]:
+def sends(cluster: Cluster) -> dict[str, Outcome]:
+    return {"send": cluster.line("send", "--connections=16", "--in-flight=16"), "pull": cluster.line("pull"),
+            "gRPC send": cluster.line("grpc", "send", "--topic=GRPC")}
+
+
+def receives(cluster: Cluster) -> dict[str, Outcome]:
+    """Each message is acknowledged."""
+    cluster.line("send", "--connections=16", "--in-flight=16", warmup=0, seconds=2)
+    pop = cluster.line("pop", "--broker-name=bench")
+    # The backlog must outlast the consumers.
+    cluster.line("grpc", "send", "--topic=GRPC", "--in-flight=16", "--size=256", seconds=2 * cluster.run.seconds)
+    grpc = cluster.line("grpc", "receive", "--topic=GRPC")
+    text = output_of(*cluster.mqbench("lite", f"--topics={cluster.run.size(20_000)}", "--backlog=3", "--size=256"))
+    rate, per_cpu = (number_in(text, rf"receive backlog.* (\d+) {unit}") for unit in ("/s", "/CPU-s"))
+    return {"POP": pop, "gRPC receive": grpc, "lite receive": Outcome(rate, per_cpu, "unknown", {}, {})}
+
+
+def compare(kind: str, layout: Callable[[], list[Keys]], keys: Keys, loads: Loads, run: Run) -> Iterator[Cell]:
+    def on(broker: object) -> dict[str, Outcome]:
         with cluster_in(run, is_in_memory=True) as cluster:
             cluster.start(layout(), keys, [broker])
             cluster.prepare_grpc()
-            return {"send": cluster.line("send", "--connections=16", "--in-flight=16"), "pull": cluster.line("pull"),
-                    "gRPC send": cluster.line("grpc", "send", "--topic=GRPC")}
+            return loads(cluster)
 
     assert run.baseline
-    rounds = run.in_turn(partial(loads, run.programs / "mqbroker"), partial(loads, run.baseline / "mqbroker"))
+    rounds = run.in_turn(partial(on, run.programs / "mqbroker"), partial(on, run.baseline / "mqbroker"))
     for load in rounds[0][0]:
         ours, theirs = ([outcomes[load] for outcomes in side] for side in rounds)
         for unit, field in ("msg/s", "rate"), ("msg/CPU-s", "per_cpu"):
@@ -30,6 +49,8 @@ def compare(kind: str, layout: Callable[[], list[Keys]], keys: Keys, run: Run) -
 
 
 CASES = [
-    Case("baseline/master", 120, partial(compare, "a master", master, {})),
-    Case("baseline/group", 130, partial(compare, "a group", group, SYNCED)),
+    Case("baseline/master", 120, partial(compare, "a master", master, {}, sends)),
+    Case("baseline/group", 130, partial(compare, "a group", group, SYNCED, sends)),
+    Case("baseline/receives/master", 190, partial(compare, "a master", master, lite.KEYS, receives)),
+    Case("baseline/receives/group", 240, partial(compare, "a group", group, {**SYNCED, **lite.KEYS}, receives)),
 ]
