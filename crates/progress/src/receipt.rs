@@ -15,6 +15,9 @@ use std::fmt;
 /// Source: RocketMQ `KeyBuilder.POP_ORDER_REVIVE_QUEUE`.
 pub const ORDERED: i32 = 999;
 
+/// Between the words. The search for a `char` calls `memchr`, which takes longer for words as short as these.
+const BLANK: [char; 1] = [' '];
+
 /// The revive queue that a response names. RocketMQ distributes unordered deliveries over eight; here all have the first.
 pub fn revive_queue(is_ordered: bool) -> i32 {
     if is_ordered { ORDERED } else { 0 }
@@ -51,14 +54,14 @@ pub struct Receipt<'a> {
 impl<'a> Receipt<'a> {
     /// Reads a handle. Like RocketMQ, it accepts anything in the words that decide nothing.
     pub fn parse(text: &'a str) -> Option<Self> {
-        let mut front = text.splitn(6, ' ');
+        let mut front = text.splitn(6, BLANK);
         let lite_topic = front.next()?.strip_prefix('$');
         let popped_ms = front.next()?.parse().ok()?;
         let invisible_ms = front.next()?.parse().unwrap_or(0);
         let is_ordered = front.next()?.parse::<i32>().ok()? == ORDERED;
-        let (rest, last) = front.nth(1)?.rsplit_once(' ')?;
-        let (rest, middle) = rest.rsplit_once(' ')?;
-        let (broker, queue, offset, position) = match rest.rsplit_once(' ') {
+        let (rest, last) = front.nth(1)?.rsplit_once(BLANK)?;
+        let (rest, middle) = rest.rsplit_once(BLANK)?;
+        let (broker, queue, offset, position) = match rest.rsplit_once(BLANK) {
             // RocketMQ's proxy writes -1 for a position that it does not know.
             Some((broker, queue)) => (broker, queue, middle, last.parse::<i64>().ok()?.try_into().ok()),
             None => (rest, middle, last, None),
@@ -70,12 +73,12 @@ impl<'a> Receipt<'a> {
 
     /// Reads only the time of the delivery. Release 0.3.0 writes no further word when it takes back a lite message.
     pub fn popped_ms_of(text: &str) -> Option<i64> {
-        text.split(' ').nth(1)?.parse().ok()
+        text.split(BLANK).nth(1)?.parse().ok()
     }
 
     /// Whether `text`, which this was parsed from, begins with the checksum of its queue, offset and position.
     pub fn has_checksum(&self, text: &str) -> bool {
-        let first = text.split_once(' ').and_then(|(first, _)| first.parse().ok());
+        let first = text.split_once(BLANK).and_then(|(first, _)| first.parse().ok());
         self.position.is_some_and(|position| first == Some(self.checksum(position)))
     }
 
