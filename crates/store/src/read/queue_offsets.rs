@@ -64,8 +64,22 @@ impl StoreState {
         // A damaged unit that has misled the search is on one side of its end.
         for offset in low.saturating_sub(1).max(queue.min_offset())..(low + 1).min(queue.max_offset()) {
             queue.room_at(offset)?;
+            // A flipped bit can leave it in order with its neighbours.
+            let is_near = |unit: ConsumeQueueUnit| (unit.physical_offset ^ position).is_power_of_two();
+            if queue.unit(offset)?.is_some_and(is_near) && self.bears(position, queue, offset)? {
+                return Err(queue.damaged());
+            }
         }
         Ok(None)
+    }
+
+    /// Whether the message at a physical offset names this queue and this offset.
+    fn bears(&self, position: u64, queue: &ConsumeQueue, offset: u64) -> Result<bool, StoreError> {
+        let message = self.message_at(position)?;
+        Ok(message.as_deref().and_then(Record::parse).is_some_and(|record| {
+            (record.topic, record.queue_id, record.queue_offset)
+                == (queue.topic().as_bytes(), queue.queue_id(), offset)
+        }))
     }
 
     /// A message that was found by its position or key, as its queue gives it.

@@ -73,6 +73,25 @@ fn a_queue_that_is_found_damaged_is_whole_again_without_a_restart() {
 }
 
 #[test]
+fn no_flipped_bit_of_a_position_makes_a_message_one_without_a_place() {
+    let mut rig = filled();
+    rig.restart();
+    let place_of = |position| rig.store().place_of(&rig.store().queue("T", 0).unwrap(), position);
+    for bit in 0..16 {
+        assert_eq!(rig.read("T", 0, 0).count, 32);
+        let unit = rig.store().queue("T", 0).unwrap().unit(25).unwrap().unwrap();
+        let position = unit.physical_offset;
+        let changed = ConsumeQueueUnit { physical_offset: position ^ 1 << bit, ..unit };
+        rig.disk.open(FILE.as_ref(), OpenHow::Write).unwrap().write_at(5 * 20, &changed.encode()).unwrap();
+        let place = place_of(position);
+        assert!(matches!(place, Err(StoreError::QueueDamaged { .. })), "bit {bit}: {place:?}");
+        rig.store().rebuild_queues().unwrap();
+        assert_eq!(place_of(position).unwrap(), Some(25), "bit {bit}");
+        assert_eq!(place_of(position ^ 1).unwrap(), None, "no message begins there");
+    }
+}
+
+#[test]
 fn a_rebuild_that_meets_a_full_disk_or_a_kill_is_done_later() {
     for step in 0..25 {
         let mut rig = filled();
