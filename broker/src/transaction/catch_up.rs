@@ -10,7 +10,7 @@ use std::sync::Arc;
 use protocol::message::MessageView;
 use protocol::topic;
 use roaring::RoaringTreemap;
-use store::{Boundary, ConsumeQueue, MessageStore};
+use store::{Boundary, ConsumeQueue, MessageStore, StoreError};
 
 use super::java::{GIVEN_UP_WITHIN_MS, GROUP, identity, is_copy};
 use super::op_message;
@@ -47,7 +47,17 @@ pub(crate) fn catch_up(
     match origin {
         StoreOrigin::Classic => {
             finish_rebuild(store)?;
-            reading.read_classic(offsets, end)?;
+            let saved = table.with_halves(|halves| halves.clone());
+            match reading.read_classic(offsets, end) {
+                // Damage in the middle of a queue shows only when it is read.
+                Err(OperationError::Store(StoreError::QueueDamaged { .. })) => {
+                    rebuild(store)?;
+                    table.with_halves(|halves| *halves = saved);
+                    reading.ended.clear();
+                    reading.read_classic(offsets, end)?;
+                }
+                read => read?,
+            }
         }
         StoreOrigin::Group { classic_until } => {
             reading.know_half_messages(0, false);
@@ -68,10 +78,14 @@ fn finish_rebuild(store: &MessageStore) -> Result<(), OperationError> {
     let is_unreadable =
         |name: &str| store.find_queue(name, 0).is_some_and(|queue| queue.unit(queue.min_offset()).is_err());
     if is_unreadable(topic::TRANSACTION_HALF) || is_unreadable(topic::TRANSACTION_OP_HALF) {
-        tracing::warn!("the start waits until the queues of transactions are rebuilt from the log");
-        store.rebuild_queues()?;
+        rebuild(store)?;
     }
     Ok(())
+}
+
+fn rebuild(store: &MessageStore) -> Result<(), StoreError> {
+    tracing::warn!("the start waits until the queues of transactions are rebuilt from the log");
+    store.rebuild_queues()
 }
 
 struct Reading<'a> {
