@@ -165,6 +165,30 @@ fn lost_queue_files_are_rebuilt_with_their_ends() {
 }
 
 #[test]
+fn a_classic_broker_starts_with_an_unreadable_block_among_its_open_transactions() {
+    const HALF: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
+    with_cluster(Shape::Single, &[], async |rig| {
+        assert!(rig.create("T").await);
+        for value in 0..=450 {
+            // The saved table lacks only the last one, so the start reads all of them.
+            if value == 450 {
+                sleep(3 * SAVED).await;
+            }
+            let half = "TRAN_MSG\u{1}true\u{2}PGROUP\u{1}P\u{2}";
+            let sent = rig.wire.send_to(member(rig.leader), "T", 0, value, 100, half).await;
+            assert!(matches!(sent, Ended::Ok(_)), "{sent:?}");
+        }
+        rig.kill(rig.victim).await;
+        let file = path(&format!("consumequeue/{HALF}/0/{:020}", 2_000));
+        rig.cluster.machine_mut(rig.victim).lose_block(&file, 1_000);
+        rig.start(rig.victim).await;
+        for offset in 0..=450 {
+            assert!(rig.store(rig.victim).message_in_queue(HALF, 0, offset).expect("readable").is_some());
+        }
+    });
+}
+
+#[test]
 fn a_rebuild_that_is_killed_at_any_step_is_repeated() {
     with_cluster(Shape::Group(3), &[], async |rig| {
         rig.fill_and_expire().await;
