@@ -17,6 +17,8 @@ use crate::error::Result;
 const WITHIN: Duration = Duration::from_secs(30);
 /// A take-over so much later has the later generation.
 const LATER: Duration = Duration::from_millis(1_100);
+/// A replica saves its group's generation once a second. Until then its store counts as outdated, and may not take over.
+const GENERATION_SAVED: Duration = Duration::from_secs(3);
 
 /// Kills all replicas, and lets one take over. With `has_rival`, another has taken over just before. The others then start with their
 /// old stores, and are emptied and added again when they have retired.
@@ -60,6 +62,7 @@ pub(super) fn take_over(injector: &Injector, has_rival: bool, dice: &mut Dice) -
             return failed(why);
         }
     }
+    injector.wait(GENERATION_SAVED);
     Ok(Struck::installed(
         members.clone(),
         format!("{what}; the others retire, and join again"),
