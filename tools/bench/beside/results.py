@@ -108,7 +108,7 @@ def picture(cells: Sequence[Cell], conditions: str) -> str:
 
     width, top = 208, 112
     notes = [f"All servers and the load generator share one machine with {CORES} cores and one disk. {conditions}",
-             "Bodies of 1 KiB: 256 in flight, or 4,096 in batches. Stores that are not synced are in memory.",
+             "Bodies of 1 KiB: 256 in flight, or 4,096 in batches.",
              "Each panel has its own scale. Kafka's clients batch by default. * The client was the limit."]
     parts = [chart.heading(24, "Messages a second, sent singly and in batches")]
     parts += [chart.note(44 + 18 * line, note) for line, note in enumerate(notes)]

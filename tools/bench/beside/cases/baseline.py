@@ -32,7 +32,7 @@ def receives(cluster: Cluster) -> dict[str, Outcome]:
 
 def compare(kind: str, layout: Callable[[], list[Keys]], keys: Keys, loads: Loads, run: Run) -> Iterator[Cell]:
     def on(broker: object) -> dict[str, Outcome]:
-        with cluster_in(run, is_in_memory=True) as cluster:
+        with cluster_in(run) as cluster:
             cluster.start(layout(), keys, [broker])
             cluster.prepare_grpc()
             return loads(cluster)

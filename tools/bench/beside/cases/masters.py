@@ -33,7 +33,7 @@ LAYOUTS: dict[str, tuple[Callable[[], list[Keys]], Keys]] = {
 
 
 def outcomes(run: Run, system: Trireme, loads: dict[str, list[str]]) -> list[Outcome]:
-    with cluster_in(run, is_in_memory=True) as cluster:
+    with cluster_in(run) as cluster:
         if loads is GRPC:
             system.start_with_grpc(cluster)
             cluster.prepare_grpc()

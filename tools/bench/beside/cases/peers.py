@@ -59,7 +59,7 @@ def measure(system: System, title: str, mode: Mode, run: Run) -> Iterator[Cell]:
             values = [figure(outcome) if outcome else "refuses sends" for outcome in outcomes]
             yield Cell(table, f"{title}: {name}", system.name, values)
 
-    with cluster_in(run, is_in_memory=not mode.is_synced) as cluster:
+    with cluster_in(run) as cluster:
         system.start(cluster, mode)
         # Later loads take other ways through a server, and find most of it warm.
         again = max(2, system.warmup // 4)
