@@ -5,6 +5,7 @@
 //! change. One thread writes (the owner of the log ensures that), any thread reads or syncs. `store` keeps the commit log in
 //! these, `raft-log` the replicated log.
 
+mod prefill;
 mod prepend;
 mod recycle;
 mod release;

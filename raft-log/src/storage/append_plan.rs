@@ -4,6 +4,7 @@
 //! them, after it checked that they continue its log byte for byte.
 
 use std::io::IoSlice;
+use std::ops::Range;
 
 use bytes::Bytes;
 use disk::{Bug, Segments, planted};
@@ -82,6 +83,11 @@ impl AppendPlan {
                 Ok(())
             }
         }
+    }
+
+    /// The positions that the append takes.
+    pub(crate) fn span(&self) -> Range<u64> {
+        self.start..self.end
     }
 
     /// Writes all entries.

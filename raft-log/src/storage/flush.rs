@@ -35,7 +35,7 @@ pub(crate) type OnFlushed = Box<dyn FnMut(Result<u64, DiskError>) + Send>;
 /// Flushes one log.
 #[derive(Debug)]
 pub(crate) struct Flusher {
-    mode: FlushMode,
+    pub(super) mode: FlushMode,
     group: GroupFlush,
     /// ASYNC_FLUSH: where the log ended at the last early request for a sync.
     requested: AtomicU64,

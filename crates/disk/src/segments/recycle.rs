@@ -18,7 +18,7 @@ use crate::error::DiskError;
 use crate::rare::{Rare, reached};
 
 /// A write that ends inside an old block makes the kernel read that block first. So writes are padded to whole blocks.
-const BLOCK_BYTES: u64 = 4096;
+pub(super) const BLOCK_BYTES: u64 = 4096;
 /// So many zeros at least follow the last write: readers of a log look at two words to see that it ends.
 const END_BYTES: u64 = 8;
 

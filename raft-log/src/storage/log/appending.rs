@@ -7,6 +7,7 @@ use super::Log;
 use crate::error::LogError;
 use crate::storage::append_plan::AppendPlan;
 use crate::storage::entry::NewEntry;
+use crate::storage::flush::FlushMode;
 use crate::storage::stamper::Stamper;
 
 impl Log {
@@ -43,7 +44,11 @@ impl Log {
 
     /// Writes entries where they were planned. If that fails the log is unchanged, and the write may be repeated.
     pub(crate) fn write(&self, plan: &AppendPlan) -> Result<(), LogError> {
-        plan.write(&self.segments)
+        plan.write(&self.segments)?;
+        if self.flusher.mode == FlushMode::Sync {
+            self.segments.prefill_behind(plan.span());
+        }
+        Ok(())
     }
 
     /// Ends an append: the written entries belong to the log. `written` is called with the log's new end before the

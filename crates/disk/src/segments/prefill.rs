@@ -1,0 +1,102 @@
+//! Writes zeros just ahead of a log that syncs small appends (docs/adr/0014). The first write to a block changes the file's metadata,
+//! which the sync has to store too. With the zeros, one sync does that for many appends.
+//!
+//! Always true: only whole blocks behind the end of the log are written, and they were zeros before.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use super::Segments;
+use super::recycle::BLOCK_BYTES;
+
+/// The append that enters a stretch of this size fills the rest of it.
+const STRETCH_BYTES: u64 = 256 * 1024;
+/// Larger appends would save few changes of metadata, and the disk would write everything twice when it is busiest.
+const APPEND_BYTES_MAX: u64 = STRETCH_BYTES / 8;
+
+impl Segments {
+    /// Prepares the blocks behind an append, if that is due. Only the thread that writes may call this, with the last bytes of the log.
+    pub fn prefill_behind(&self, appended: Range<u64>) {
+        let (at, len) = (appended.end % self.segment_bytes, appended.end - appended.start);
+        if len > APPEND_BYTES_MAX || at < STRETCH_BYTES || at % STRETCH_BYTES >= len {
+            return;
+        }
+        let Some(segment) = self.segment_at(appended.end) else { return };
+        let is_reused = segment.old_from.load(Ordering::Relaxed) != u64::MAX;
+        let Some(file) = segment.file.get().filter(|_| !is_reused) else { return };
+        let end = (at + 1).next_multiple_of(STRETCH_BYTES).min(self.segment_bytes);
+        // One large write would get a large page of the cache, and each sync would write all of it.
+        // The log needs none of these writes: a full or failing disk is reported by the next append or sync.
+        let _ = (at.div_ceil(BLOCK_BYTES)..end / BLOCK_BYTES)
+            .try_for_each(|block| file.write_at(block * BLOCK_BYTES, &[0; BLOCK_BYTES as usize]));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{ErrorKind, IoSlice};
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::MemDisk;
+
+    /// It ends inside a stretch, and inside a block.
+    const SEGMENT_BYTES: u64 = 2 * STRETCH_BYTES + 3 * BLOCK_BYTES + 100;
+
+    fn open(disk: &MemDisk) -> Segments {
+        Segments::open(Arc::new(disk.clone()), "/log".into(), SEGMENT_BYTES).unwrap()
+    }
+
+    /// Returns how many blocks were prefilled.
+    fn append(disk: &MemDisk, segments: &Segments, range: Range<u64>) -> u64 {
+        let ones = vec![1; (range.end - range.start) as usize];
+        segments.write_at(range.start, &[IoSlice::new(&ones)]).unwrap();
+        let before = disk.changes();
+        segments.prefill_behind(range);
+        disk.changes() - before
+    }
+
+    fn fill_segment(disk: &MemDisk, segments: &Segments, len: u64) -> u64 {
+        let (start, end) = (segments.end(), segments.end() + SEGMENT_BYTES);
+        (start..end).step_by(len as usize).map(|at| append(disk, segments, at..end.min(at + len))).sum()
+    }
+
+    #[test]
+    fn small_appends_prefill_each_block_once_and_keep_their_bytes() {
+        for (len, blocks) in [(BLOCK_BYTES, 64 + 3), (1_000, 63 + 2), (APPEND_BYTES_MAX + 1, 0)] {
+            let disk = MemDisk::new();
+            let segments = open(&disk);
+            for start in [0, SEGMENT_BYTES] {
+                assert_eq!(fill_segment(&disk, &segments, len), blocks, "appends of {len} bytes");
+                assert!(segments.read(start, SEGMENT_BYTES as usize).unwrap().iter().all(|byte| *byte == 1));
+            }
+            assert_eq!(open(&disk).end(), 2 * SEGMENT_BYTES);
+        }
+    }
+
+    #[test]
+    fn a_reused_file_is_not_prefilled() {
+        let disk = MemDisk::new();
+        let segments = open(&disk);
+        assert!(fill_segment(&disk, &segments, 1_000) + fill_segment(&disk, &segments, 1_000) > 0);
+        segments.keep_spares(1);
+        segments.drop_before(SEGMENT_BYTES).unwrap();
+        assert_eq!(fill_segment(&disk, &segments, 1_000), 0);
+    }
+
+    #[test]
+    fn a_prefill_that_fails_or_loses_power_costs_no_synced_byte() {
+        let end = STRETCH_BYTES + 10;
+        for seed in 0..8 {
+            let disk = MemDisk::new();
+            let segments = open(&disk);
+            append(&disk, &segments, 0..end);
+            segments.sync(0, end).unwrap();
+            disk.fail_write(1 + seed * 8, ErrorKind::StorageFull);
+            segments.prefill_behind(end - 100..end);
+            disk.crash_with(seed);
+            let bytes = open(&disk).read(0, SEGMENT_BYTES as usize).unwrap();
+            assert!((0..).zip(bytes).all(|(at, byte)| byte == u8::from(at < end)), "seed {seed}");
+        }
+    }
+}
