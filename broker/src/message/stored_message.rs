@@ -207,7 +207,7 @@ pub(crate) fn added_properties(
     sent: &SendProperties<'_>,
     delayed: Option<DelayedDestination<'_>>,
 ) -> String {
-    let mut added = String::with_capacity(192);
+    let mut added = String::with_capacity(320);
     let mut add = |name: &str, value: &str| {
         added.push_str(name);
         added.push(properties::NAME_VALUE_SEPARATOR);

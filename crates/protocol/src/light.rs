@@ -91,12 +91,19 @@ fn shortened(name: &str) -> String {
 /// Appends the properties that put a message into these light queues, with room for what the log's writer fills in. They must stay
 /// the last properties of the record. The names are valid and distinct; a message of [`EXPIRY_TOPIC`] has none.
 pub fn reserve(text: &mut String, queues: &[&str]) {
-    if !queues.is_empty() {
-        properties::append(text, INNER_MULTI_DISPATCH, &queues.join(","));
+    const OFFSET_ROOM: &str = "0000000000000000";
+    const POSITION_ROOM: &str = "--------------------";
+    const _: () = assert!(OFFSET_ROOM.len() == OFFSET_DIGITS + 1 && POSITION_ROOM.len() == POSITION_DIGITS);
+    let (names, room) = match queues {
+        [] => ("", OFFSET_ROOM),
+        [one] => (*one, OFFSET_ROOM),
+        several => (&*several.join(","), &*OFFSET_ROOM.repeat(several.len())),
+    };
+    if !names.is_empty() {
+        properties::append(text, INNER_MULTI_DISPATCH, names);
     }
-    let room = queues.len().max(1) * (OFFSET_DIGITS + 1);
-    properties::append(text, INNER_MULTI_QUEUE_OFFSET, &"0".repeat(room));
-    properties::append(text, POSITION, &"-".repeat(POSITION_DIGITS));
+    properties::append(text, INNER_MULTI_QUEUE_OFFSET, room);
+    properties::append(text, POSITION, POSITION_ROOM);
 }
 
 /// Whether a record, or its properties, may end as [`reserve`] or [`stamp`] leave them. Every message passes here.

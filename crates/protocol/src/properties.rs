@@ -136,7 +136,7 @@ pub fn text_of(bytes: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// Names and values, empty ones too. Every message is searched three times on its way, hence no `str::split`.
+/// Names and values, empty ones too. Every message is searched when it is accepted and when it is dispatched, hence no `str::split`.
 struct Pairs<'a> {
     left: &'a str,
 }
