@@ -101,7 +101,7 @@ pub(super) struct Retry {
 impl Sender {
     /// Begins a send; `None` if it may repeat another one.
     pub(super) fn begin(&self, message: &Prepared, caller: &Caller, is_oneway: bool) -> Option<InProgress> {
-        match self.sent_by(message, caller, is_oneway) {
+        match Self::sent_by(message, caller, is_oneway) {
             Some((key, origin)) => self.repeated.begin(key, origin),
             None => Some(InProgress::unknown()),
         }
@@ -114,7 +114,7 @@ impl Sender {
         request: &Request,
         is_oneway: bool,
     ) -> Result<Begun, BrokerError> {
-        let Some((key, origin)) = self.sent_by(&message, &request.caller, is_oneway) else {
+        let Some((key, origin)) = Self::sent_by(&message, &request.caller, is_oneway) else {
             return Ok(Begun::New(message, InProgress::unknown()));
         };
         let has_id_per_send = request.command.ext_fields.contains(own_fields::ID_PER_SEND);
@@ -184,8 +184,8 @@ impl Sender {
     }
 
     /// The key and the connection of a send that its client may repeat: it waits for the answer, and set a key.
-    fn sent_by(&self, message: &Prepared, caller: &Caller, is_oneway: bool) -> Option<(KeyHash, Origin)> {
-        let key = message.key().filter(|_| !is_oneway && self.config.get().broker.merge_repeated_sends)?;
+    fn sent_by(message: &Prepared, caller: &Caller, is_oneway: bool) -> Option<(KeyHash, Origin)> {
+        let key = message.key().filter(|_| !is_oneway && message.is_mergeable)?;
         Some((key, Origin::of(caller.number(), caller.address())))
     }
 

@@ -104,6 +104,8 @@ pub(crate) struct Prepared {
     stored_in: Arc<ConsumeQueue>,
     message_type: MessageType,
     began: Instant,
+    /// Whether a repeated send gets the place of the first one. All network threads contend for each read of the configuration.
+    pub(super) is_mergeable: bool,
 }
 
 impl Prepared {
@@ -203,7 +205,8 @@ impl Sender {
         let stored_topic = stored_topic.unwrap_or_else(|| encoded.topic.name());
         let stored_in = self.writer.store.queue(stored_topic, stored_queue).map_err(BrokerError::from)?;
         let message_type = message.properties.message_type();
-        Ok(Prepared { encoded, stored_in, message_type, began: message.began })
+        let is_mergeable = config.broker.merge_repeated_sends;
+        Ok(Prepared { encoded, stored_in, message_type, began: message.began, is_mergeable })
     }
 
     /// Passes messages to the log. `done` gets their outcome on a thread of the log, so it must not block. If that is
@@ -213,7 +216,7 @@ impl Sender {
         prepared: Prepared,
         done: impl FnOnce(&Arc<Self>, Result<SentMessage, LogError>) -> Option<OnAppended> + Send + 'static,
     ) {
-        let Prepared { encoded, stored_in, message_type, began } = prepared;
+        let Prepared { encoded, stored_in, message_type, began, .. } = prepared;
         let Encoded { topic, queue, due_ms, records, wait, dead_letter_of, .. } = encoded;
         let (sender, bytes) = (Arc::clone(self), records.len() as u64);
         let done = on_appended_or_late(move |outcome| {
