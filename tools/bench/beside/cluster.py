@@ -20,7 +20,7 @@ from beside.processes import Server, client_of, cpu_seconds, output_of
 from beside.run import Run
 
 # The ports of a broker, from its listenPort. Two below is its fast port, one above that for slaves.
-RAFT, GRPC, PROXY = 2, 3, 4
+RAFT, GRPC, PROXY, METRICS = 2, 3, 4, 5
 BLOCKS = itertools.count(os.getpid())
 # A rate is reached when this share of it is acknowledged.
 REACHED = 0.98
@@ -36,7 +36,7 @@ def free_port() -> int:
     for _ in range(1000):
         port = 20_002 + next(BLOCKS) % 1000 * 10
         try:
-            for neighbour in range(port - 2, port + PROXY + 1):
+            for neighbour in range(port - 2, port + METRICS + 1):
                 socket.create_server(("127.0.0.1", neighbour)).close()
             return port
         except OSError:

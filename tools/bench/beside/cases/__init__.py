@@ -1,6 +1,6 @@
 """All cases, in the order of docs/performance.md."""
 
-from beside.cases import groups, history, importing, lite, masters, peers, scale, tiered
+from beside.cases import floor, groups, history, importing, lite, masters, peers, scale, tiered
 
-CASES = [*peers.CASES, *masters.CASES, *groups.CASES, *scale.CASES, *lite.CASES, *tiered.CASES, *history.CASES,
-         *importing.CASES]
+CASES = [*peers.CASES, *floor.CASES, *masters.CASES, *groups.CASES, *scale.CASES, *lite.CASES, *tiered.CASES,
+         *history.CASES, *importing.CASES]

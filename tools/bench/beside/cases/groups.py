@@ -2,16 +2,18 @@
 
 import re
 import time
+from collections import Counter
 from collections.abc import Iterator
 from statistics import median
 
-from beside.brokers import taker
+from beside.brokers import Broker, taker
 from beside.cluster import EXPIRING, SYNCED, Cluster, cluster_in, cluster_of, group, number_in
 from beside.processes import output_of, threads_files
 from beside.rocketmq import RocketMQ
 from beside.run import Case, Cell, Run, row
 
 COST = "What a group costs"
+THREADS = "Threads at the peak: % of the CPU time of the group"
 FAILOVER = "Failover: the time without an acknowledgement, ms"
 
 
@@ -19,6 +21,27 @@ def sleeps(cluster: Cluster) -> int:
     """How often the threads of all replicas have gone to sleep. A thread that has ended no longer counts."""
     statuses = (text for broker in cluster.brokers for text in threads_files(broker.process.pid, "status").values())
     return sum(int(count) for text in statuses for count in re.findall(r"\nvoluntary_ctxt_switches:\s+(\d+)", text))
+
+
+def thread_nanoseconds(cluster: Cluster, leader: Broker) -> Counter[str]:
+    """The CPU time so far, by the role of the replica and the name of the thread."""
+    used: Counter[str] = Counter()
+    for broker in cluster.brokers:
+        names, times = (threads_files(broker.process.pid, file) for file in ("comm", "schedstat"))
+        for thread in names.keys() & times.keys():
+            role = "the leader" if broker is leader else "both followers"
+            used[f"{role}: {names[thread].strip()}"] += int(times[thread].split()[0])
+    return used
+
+
+def threads_at_peak(cluster: Cluster) -> Iterator[Cell]:
+    leader = cluster.leader()
+    before = thread_nanoseconds(cluster, leader)
+    cluster.load(warmup=0)
+    used = thread_nanoseconds(cluster, leader) - before
+    for role in "the leader", "both followers":
+        yield from row(THREADS, role, {f"`{name}`": round(100 * used[f"{role}: {name}"] / used.total())
+                                       for name in ("raft-log", "raft-flush", "network")})
 
 
 def cost(run: Run) -> Iterator[Cell]:
@@ -29,6 +52,7 @@ def cost(run: Run) -> Iterator[Cell]:
         yield Cell(COST, "idle", "wake-ups a second", (sleeps(cluster) - before) / run.seconds)
         # Until retention has begun.
         cluster.load()
+        yield from threads_at_peak(cluster)
         loads = {"one message at a time": (["--producers=1", "--in-flight=1"], 0),
                  "10,000 msg/s, four consumers": (["--consumers=4"], 10_000)}
         for name, (shape, rate) in loads.items():
@@ -76,7 +100,7 @@ def dledger(run: Run) -> Iterator[Cell]:
 
 
 CASES = [
-    Case("group-cost", 25, cost),
+    Case("group-cost", 30, cost),
     Case("failover/kills", 130, kills),
     Case("failover/hangs", 40, hangs),
     Case("failover/dledger", 85, dledger, RocketMQ.fetch),

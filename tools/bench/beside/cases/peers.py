@@ -1,23 +1,19 @@
-"""Trireme beside RocketMQ, Kafka and NATS, and beside the floor of its latency."""
+"""Trireme beside RocketMQ, Kafka and NATS."""
 
-import json
 from collections.abc import Callable, Iterator
 from functools import partial
-from statistics import median
 
 from beside.brokers import Refused
 from beside.cluster import Cluster, Outcome, cluster_in
 from beside.kafka import Kafka
 from beside.nats import Nats
-from beside.processes import output_of
 from beside.results import MODES, PEAK, number
 from beside.rocketmq import RocketMQ, Trireme
-from beside.run import Case, Cell, Run, Value, beside
+from beside.run import Case, Cell, Run, Value
 from beside.system import Load, Mode, System
 
 BELOW = "Below the peak: 10,000 msg/s offered"
 END_TO_END = "From producer to consumer: p50 / p99, ms"
-FLOOR = "Beside the floor: three synced replicas, from producer to consumer"
 # The higher one warms the consumer's path up.
 RATES = [5_000, 200]
 SYSTEMS: list[System] = [Trireme(), RocketMQ(), Kafka(), Nats()]
@@ -72,28 +68,6 @@ def measure(system: System, title: str, mode: Mode, run: Run) -> Iterator[Cell]:
                 yield Cell(END_TO_END, f"{title}: {rate:,} msg/s", system.name, latency(outcome))
 
 
-def floor(run: Run) -> Iterator[Cell]:
-    def bare(cluster: Cluster, load: Load) -> Outcome:
-        file = cluster.directory / "floor.json"
-        output_of(run.programs / "mqbench", "floor", f"--directory={cluster.directory}", f"--rate={load.rate}",
-                  f"--warmup={run.warmup(load.warmup)}", f"--seconds={load.seconds}", f"--json={file}")
-        return Outcome.of(json.loads(file.read_text()), "server", load.rate)
-
-    with cluster_in(run) as cluster:
-        Trireme().start(cluster, Mode(3, True))
-        for rate in RATES:
-            load = paced(run, 1, rate)
-            rounds = run.in_turn(partial(Trireme().load, cluster, load), partial(bare, cluster, load))
-            medians = []
-            for name in "p50", "p99":
-                ours, least = ([outcome.end_to_end[name] for outcome in side] for side in rounds)
-                title = f"{rate:,} msg/s: {name}, ms"
-                yield from beside(FLOOR, title, ours, "the floor", least)
-                yield Cell(FLOOR, title, "limit", [min(side, key=lambda one: one.rate).limit for side in rounds])
-                medians.append(median(least))
-            yield Cell(END_TO_END, f"three replicas, synced: {rate:,} msg/s", "the floor", medians)
-
-
 def cases() -> Iterator[Case]:
     for title, mode in MODES.items():
         for system in SYSTEMS:
@@ -105,4 +79,4 @@ def cases() -> Iterator[Case]:
             yield Case(name, seconds[mode.servers > 1], partial(measure, system, title, mode), system.fetch)
 
 
-CASES = [*cases(), Case("floor", 115, floor)]
+CASES = list(cases())
