@@ -146,6 +146,14 @@ class Cluster:
     def leader(self) -> Broker:
         return brokers.leader(self.brokers)
 
+    @contextmanager
+    def steady_leader(self) -> Iterator[Broker]:
+        """For figures of the leader, which are wrong if another replica takes over."""
+        leader = self.leader()
+        yield leader
+        if self.leader() is not leader:
+            raise RuntimeError("the leader changed during the measurement")
+
     def follower(self) -> Broker:
         leader = self.leader()
         return next(broker for broker in self.brokers if broker is not leader)

@@ -53,9 +53,9 @@ def mean_and_p99(histogram: Counter[str]) -> list[float | str]:
 
 def measure(run: Run) -> Iterator[Cell]:
     layout: list[Keys] = [{**own, "metricsPromExporterPort": int(str(own["listenPort"])) + METRICS} for own in group()]
-    with cluster_of(run, layout, KEYS) as cluster:
+    with cluster_of(run, layout, KEYS) as cluster, cluster.steady_leader() as leader:
         for rate in RATES:
-            load, port = paced(run, 1, rate), cluster.leader().port + METRICS
+            load, port = paced(run, 1, rate), leader.port + METRICS
             before = histograms_of(port)
             rounds = run.in_turn(partial(Trireme().load, cluster, load), partial(bare, cluster, load))
             medians = []

@@ -35,10 +35,10 @@ def thread_nanoseconds(cluster: Cluster, leader: Broker) -> Counter[str]:
 
 
 def threads_at_peak(cluster: Cluster) -> Iterator[Cell]:
-    leader = cluster.leader()
-    before = thread_nanoseconds(cluster, leader)
-    cluster.load(warmup=0)
-    used = thread_nanoseconds(cluster, leader) - before
+    with cluster.steady_leader() as leader:
+        before = thread_nanoseconds(cluster, leader)
+        cluster.load(warmup=0)
+        used = thread_nanoseconds(cluster, leader) - before
     for role in "the leader", "both followers":
         yield from row(THREADS, role, {f"`{name}`": round(100 * used[f"{role}: {name}"] / used.total())
                                        for name in ("raft-log", "raft-flush", "network")})

@@ -62,8 +62,9 @@ def topics(count: int, run: Run) -> Iterator[Cell]:
         # The queues gather units in memory for a while before their files are written at a steady pace.
         cluster.load(many, warmup=15, seconds=1)
         yield from ratios(name, "one topic", *run.in_turn(cluster.load, partial(cluster.load, many)))
+        yield from restart(f"a master with {count * QUEUES:,} busy queues", cluster.leader())
         yield start_after_kill(name, cluster, many)
-        yield from restart(f"a master with {count * QUEUES:,} queues", cluster.leader())
+        yield from restart(f"a master with {count * QUEUES:,} queues, just after a crash", cluster.leader())
         each = (cluster.leader().memory_bytes() - memory) / (count * QUEUES)
         yield Cell(SMALL, f"each of {count * QUEUES:,} idle queues, bytes", "result", each)
 
