@@ -32,13 +32,14 @@ pub fn previous_binaries() -> PathBuf {
     target().join("previous/release")
 }
 
-/// Builds the servers. Those with planted bugs go to another directory, and are not optimised, which saves minutes.
+/// Builds the servers. Those with planted bugs go to another directory, and are optimised only as for tests, which saves minutes.
 pub fn build(planted: bool) -> Result<PathBuf> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let mut command = Command::new(&cargo);
     command.current_dir(workspace());
     command.args(["build", "--quiet", "-p", "broker", "-p", "namesrv", "--bins"]);
     let made = if planted {
+        command.args(["--profile", "test"]);
         command.args(["--features", "broker/planted-bugs", "--target-dir"]).arg(planted_directory());
         planted_directory().join("debug")
     } else {
