@@ -101,7 +101,7 @@ def dledger(run: Run) -> Iterator[Cell]:
 
 CASES = [
     Case("group-cost", 30, cost),
-    Case("failover/kills", 130, kills),
+    Case("failover/kills", 215, kills),
     Case("failover/hangs", 40, hangs),
     Case("failover/dledger", 85, dledger, RocketMQ.fetch),
 ]

@@ -51,6 +51,6 @@ def beside_rocketmq(run: Run) -> Iterator[Cell]:
 
 CASES = [
     Case("lite/100k", 20, partial(on_group, 100_000)),
-    Case("lite/million", 130, partial(on_group, 1_000_000)),
+    Case("lite/million", 190, partial(on_group, 1_000_000)),
     Case("lite/rocketmq", 130, beside_rocketmq, RocketMQ.fetch),
 ]

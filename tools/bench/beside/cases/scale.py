@@ -223,12 +223,12 @@ def slowest(column: str, layout: Callable[[], list[Keys]], keys: Keys, run: Run)
 
 
 CASES = [
-    Case("scale/topics-10k", 75, partial(topics, 10_000)),
-    Case("scale/topics-100k", 120, partial(topics, 100_000)),
+    Case("scale/topics-10k", 110, partial(topics, 10_000)),
+    Case("scale/topics-100k", 250, partial(topics, 100_000)),
     Case("scale/groups", 40, groups),
     Case("scale/connections", 45, connections),
     Case("scale/backlog", 85, backlog),
-    Case("scale/replicas", 90, replica_restarts),
+    Case("scale/replicas", 450, replica_restarts),
     Case("scale/idle", 10, idle),
     Case("scale/doctor", 10, doctor),
     Case("slowest/master", 40, partial(slowest, "master, ASYNC_FLUSH", master, {})),
