@@ -45,11 +45,12 @@ def threads_at_peak(cluster: Cluster) -> Iterator[Cell]:
 
 
 def cost(run: Run) -> Iterator[Cell]:
-    with cluster_of(run, group(), {**SYNCED, **EXPIRING}) as cluster:
+    with cluster_of(run, group(), SYNCED) as cluster:
         time.sleep(2)
         before = sleeps(cluster)
         time.sleep(run.seconds)
         yield Cell(COST, "idle", "wake-ups a second", (sleeps(cluster) - before) / run.seconds)
+    with cluster_of(run, group(), {**SYNCED, **EXPIRING}) as cluster:
         # Until retention has begun.
         cluster.load()
         yield from threads_at_peak(cluster)

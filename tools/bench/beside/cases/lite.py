@@ -18,9 +18,10 @@ KEYS = {"enableLmq": "true", "enableMultiDispatch": "true", "maxLiteSubscription
 ROCKSDB = {"storeType": "defaultRocksDB"}
 
 
-def on_group(count: int, run: Run) -> Iterator[Cell]:
+def on_group(count: int, backlog: int, run: Run) -> Iterator[Cell]:
     count = run.size(count)
-    text = output_of(run.programs / "mqbench", "lite", f"--topics={count}", "--directory=/dev/shm")
+    text = output_of(run.programs / "mqbench", "lite", f"--topics={count}", f"--backlog={backlog}",
+                     "--directory=/dev/shm")
     memory = [int(mib) for mib in re.findall(r"\d+", re.findall(r"memory with a backlog.*", text)[0])]
     restart = number_in(text, r"restart of the leader.* together ([\d.]+)")
     is_ms = re.search(r"restart of the leader.*ms\n", text)
@@ -50,7 +51,7 @@ def beside_rocketmq(run: Run) -> Iterator[Cell]:
 
 
 CASES = [
-    Case("lite/100k", 20, partial(on_group, 100_000)),
-    Case("lite/million", 190, partial(on_group, 1_000_000)),
+    Case("lite/100k", 60, partial(on_group, 100_000, 5)),
+    Case("lite/million", 190, partial(on_group, 1_000_000, 1)),
     Case("lite/rocketmq", 130, beside_rocketmq, RocketMQ.fetch),
 ]

@@ -132,9 +132,10 @@ def groups(run: Run) -> Iterator[Cell]:
 def connections(run: Run) -> Iterator[Cell]:
     count = run.size(5_000)
     with cluster_of(run, master()) as cluster:
-        rate = round(cluster.load("--producers=64", "--in-flight=1").rate / 2)
+        # At half of the peak, mqbench itself is late with so many connections.
+        rate = round(cluster.load("--producers=64", "--in-flight=1").rate / 4)
         few, many = (partial(cluster.load, f"--producers={one}", "--in-flight=1", rate=rate) for one in (64, count))
-        yield from ratios(f"{count:,} connections, at a fixed rate", "64", *run.in_turn(few, many))
+        yield from ratios(f"{count:,} connections, at a quarter of the peak", "64", *run.in_turn(few, many))
 
 
 def backlog(run: Run) -> Iterator[Cell]:
@@ -207,6 +208,7 @@ def slowest(column: str, layout: Callable[[], list[Keys]], keys: Keys, run: Run)
 
     with cluster_of(run, layout(), {**keys, "mappedFileSizeCommitLog": 128 << 20}) as cluster:
         rate = round(cluster.load("--consumers=1").rate / 2)
+        yield Cell(SLOWEST, "the offered rate, msg/s", column, rate)
         yield half("segments roll, snapshots are taken", cluster)
         empty_page_cache(cluster)
         with meanwhile(partial(read_old_messages, cluster.leader().port)):
