@@ -12,14 +12,16 @@ name: trireme-group
 
 x-service: &service
   restart: unless-stopped
-  build: &build
-    context: ../..
-    dockerfile: deploy/container/Containerfile
+  # No registry has these images.
+  pull_policy: never
+
+x-build: &build
+  context: ../..
+  dockerfile: deploy/container/Containerfile
 
 x-replica: &replica
   <<: *service
-  image: trireme/broker
-  build: { <<: *build, target: broker }
+  image: localhost/trireme/broker
   network_mode: service:network
   depends_on: [namesrv]
   stop_grace_period: 150s
@@ -43,7 +45,7 @@ services:
 
   namesrv:
     <<: *service
-    image: trireme/namesrv
+    image: localhost/trireme/namesrv
     build: { <<: *build, target: namesrv }
     network_mode: service:network
     depends_on: [network]
@@ -51,6 +53,8 @@ services:
 
   n0:
     <<: *replica
+    # For all replicas: several builds of one tag at the same time fail.
+    build: { <<: *build, target: broker }
     command: ["-c", "/group.conf", "--set", "dLegerSelfId=n0", "--set", "listenPort=10911", "--set", "grpcServerPort=8081", "--set", "brokerIP1=${BROKER_IP:-127.0.0.1}", "--set", "raftGroupAddress=${BROKER_IP:-127.0.0.1}:10901"]
     volumes: ["n0:/data", "./group.conf:/group.conf:ro"]
 
@@ -75,7 +79,7 @@ services:
 
   console:
     <<: *service
-    image: trireme/console
+    image: localhost/trireme/console
     build: { <<: *build, target: console }
     network_mode: service:network
     depends_on: [namesrv]

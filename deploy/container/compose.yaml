@@ -15,6 +15,8 @@ name: trireme
 
 x-service: &service
   restart: unless-stopped
+  # No registry has these images.
+  pull_policy: never
   build: &build
     context: ../..
     dockerfile: deploy/container/Containerfile
@@ -35,7 +37,7 @@ services:
 
   namesrv:
     <<: *service
-    image: trireme/namesrv
+    image: localhost/trireme/namesrv
     build: { <<: *build, target: namesrv }
     network_mode: service:network
     depends_on: [network]
@@ -43,7 +45,7 @@ services:
 
   broker:
     <<: *service
-    image: trireme/broker
+    image: localhost/trireme/broker
     build: { <<: *build, target: broker }
     network_mode: service:network
     depends_on: [namesrv]
@@ -53,7 +55,7 @@ services:
 
   console:
     <<: *service
-    image: trireme/console
+    image: localhost/trireme/console
     build: { <<: *build, target: console }
     network_mode: service:network
     depends_on: [namesrv]

@@ -1,6 +1,7 @@
 # Images are REGISTRY/broker, REGISTRY/namesrv and REGISTRY/console; a release has them as OCI archives.
 image:
-  registry: trireme
+  # No public registry has them. The default is their name in the archives, for nodes that have loaded those.
+  registry: localhost/trireme
   # The chart's appVersion unless given.
   tag: ""
   pullPolicy: IfNotPresent
