@@ -1,7 +1,7 @@
 //! Answers of RocketMQ's own proxy, recorded in `recorded.txt`, beside those of a broker to the same calls.
 //!
 //! Every field is compared by name and value, except for values that no two runs share, such as times and handles, and for the
-//! wording of errors. The differences that stay are in `differences.txt`, and explained in `docs/grpc.md`.
+//! wording of errors. The differences that stay are in `differences.txt`, and explained in `docs/develop/grpc.md`.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
