@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Runbook: docs/operations.md. broker/tests/serving/alerts.rs triggers each broker alert
+# Alerts for Prometheus. Runbook: docs/operate/alerts.md. broker/tests/serving/alerts.rs triggers each broker alert
 # and checks that it fires.
 groups:
   - name: trireme

@@ -1,4 +1,4 @@
-"""All cases, in the order of docs/performance.md."""
+"""All cases, in the order of their tables."""
 
 from beside.cases import floor, groups, history, importing, lite, masters, peers, scale, tiered
 
