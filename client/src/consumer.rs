@@ -13,7 +13,7 @@ pub(crate) mod pull;
 pub(crate) mod rebalance;
 pub(crate) mod send_back;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -340,51 +340,53 @@ impl Consumer {
     /// Sends changed offsets to the brokers, or writes them to the file. With `surely` it waits for the brokers'
     /// answers, and repeats offsets that were sent without one: they may be lost, and this is the last chance to send
     /// them.
-    pub(crate) async fn persist(self: &Arc<Self>, surely: bool) {
+    pub(crate) async fn try_persist(self: &Arc<Self>, surely: bool) -> Result<(), ClientError> {
         let unsent = {
             let offsets = self.offsets.lock();
             if surely { offsets.unconfirmed() } else { offsets.dirty() }
         };
         if unsent.is_empty() {
-            return;
+            return Ok(());
         }
         if self.file.is_some() {
             if self.core.runtime.is_simulated() {
                 // A simulation has one thread.
-                self.save();
-                return;
+                return self.save();
             }
             let consumer = self.clone();
             // The file is written completely even if the caller stops waiting.
-            let _ = tokio::task::spawn_blocking(move || consumer.save()).await;
-            return;
+            let saved = tokio::task::spawn_blocking(move || consumer.save()).await;
+            return saved.unwrap_or(Err(ClientError::Stopped));
         }
-        let mut unreachable = BTreeSet::new();
+        let mut failed = BTreeMap::new();
         for (queue, offset) in unsent {
-            if !unreachable.contains(&queue.broker_name) && !self.send_offset(&queue, offset, surely).await {
+            if !failed.contains_key(&queue.broker_name)
+                && let Err(error) = self.send_offset(&queue, offset, surely).await
+            {
                 // The next requests to that broker would only time out as well.
-                unreachable.insert(queue.broker_name);
+                failed.insert(queue.broker_name, error);
             }
+        }
+        failed.into_values().next().map_or(Ok(()), Err)
+    }
+
+    /// Like [`Self::try_persist`], but logs a failure. The next call sends those offsets again.
+    pub(crate) async fn persist(self: &Arc<Self>, surely: bool) {
+        if let Err(error) = self.try_persist(surely).await {
+            tracing::warn!(group = self.group(), %error, "failed to commit offsets");
         }
     }
 
-    /// Sends one offset. Returns whether it arrived or, without `surely`, whether it was sent.
-    async fn send_offset(&self, queue: &MessageQueue, offset: u64, surely: bool) -> bool {
-        match queue_offsets::set_consumed(&self.core, self.group(), queue, offset, surely).await {
-            Ok(()) => {
-                let mut offsets = self.offsets.lock();
-                if surely {
-                    offsets.confirm(queue, offset)
-                } else {
-                    offsets.sent(queue, offset)
-                }
-                true
-            }
-            Err(error) => {
-                tracing::debug!(?queue, offset, %error, "offset not told");
-                false
-            }
+    /// Sends one offset. Succeeds if it arrived or, without `surely`, if it was sent.
+    async fn send_offset(&self, queue: &MessageQueue, offset: u64, surely: bool) -> Result<(), ClientError> {
+        queue_offsets::set_consumed(&self.core, self.group(), queue, offset, surely).await?;
+        let mut offsets = self.offsets.lock();
+        if surely {
+            offsets.confirm(queue, offset);
+        } else {
+            offsets.sent(queue, offset);
         }
+        Ok(())
     }
 
     /// Sends the offset of a queue that this consumer gives up, and forgets it then.
@@ -395,27 +397,26 @@ impl Consumer {
             return;
         }
         let unconfirmed = self.offsets.lock().unconfirmed();
-        if let Some((queue, offset)) = unconfirmed.into_iter().find(|(one, _)| one == queue) {
-            self.send_offset(&queue, offset, true).await;
+        if let Some((queue, offset)) = unconfirmed.into_iter().find(|(one, _)| one == queue)
+            && let Err(error) = self.send_offset(&queue, offset, true).await
+        {
+            tracing::debug!(?queue, offset, %error, "failed to commit the offset of a revoked queue");
         }
         self.offsets.lock().forget(queue);
     }
 
     /// Writes the file. One thread at a time writes, each with the latest offsets, so the last write is right.
-    fn save(&self) {
-        let Some(file) = &self.file else { return };
+    fn save(&self) -> Result<(), ClientError> {
+        let Some(file) = &self.file else { return Ok(()) };
         let file = file.lock();
         let (all, dirty) = {
             let offsets = self.offsets.lock();
             (offsets.all(), offsets.dirty())
         };
-        match file.save(all) {
-            Ok(()) => {
-                let mut offsets = self.offsets.lock();
-                dirty.iter().for_each(|(queue, offset)| offsets.confirm(queue, *offset));
-            }
-            Err(error) => tracing::warn!(group = self.group(), %error, "failed to commit offsets"),
-        }
+        file.save(all)?;
+        let mut offsets = self.offsets.lock();
+        dirty.iter().for_each(|(queue, offset)| offsets.confirm(queue, *offset));
+        Ok(())
     }
 
     /// The consumer's part of a heartbeat.

@@ -64,7 +64,8 @@ mod transaction;
 mod unique_key;
 
 pub use admin::Admin;
-pub use auth::Credentials;
+pub use auth::{AuthError, Credentials};
+pub use bytes::Bytes;
 pub use checker::Decision;
 pub use client::Client;
 pub use config::{ClientConfig, ConsumerConfig, ProducerConfig};
@@ -72,18 +73,26 @@ pub use consumer::listener::{ConsumeOutcome, Delivery};
 pub use consumer::pull::{PullResult, PullStatus};
 pub use error::{ClientError, Error};
 pub use message::Message;
-pub use net::{ClientTls, Identity, Trust, TrustedCertificates};
+pub use net::{ClientTls, Identity, Network, TlsError, Trust, TrustedCertificates};
 pub use pop::{PopConfig, PopConsumer, Received};
 pub use producer::{Producer, SendResult, SendStatus};
 pub use protocol::body::{
-    ConsumeFromWhere, MessageModel, MessageQueue, SubscriptionGroupConfig, TopicConfig,
+    BrokerData, ClusterInfo, Connection, ConsumeFromWhere, ConsumeType, ConsumerConnection, GroupRetryPolicy,
+    MessageModel, MessageQueue, QueueData, SessionCredentials, SubscriptionData, SubscriptionGroupConfig,
+    TopicConfig, TopicOffset, TopicRouteData, TopicStatsTable,
 };
 pub use protocol::message::MessageExt;
+pub use protocol::properties::Properties;
+pub use protocol::{
+    BodyError, HeaderError, MessageError, NameError, RemotingCommand, RequestCode, ResponseCode, Text,
+};
 pub use pull_consumer::PullConsumer;
 pub use push_consumer::PushConsumer;
 pub use queue_offsets::Which;
+pub use remoting::RemotingError;
 pub use route::{MASTER_ID, Route};
 pub use routes::Routes;
+pub use runtime::Runtime;
 pub use transaction::{Transaction, TransactionProducer};
 
 // Internals that earlier releases made public.

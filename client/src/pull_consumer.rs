@@ -32,7 +32,7 @@ use crate::routes::REFRESH_GAP;
 /// for message in consumer.try_poll(Duration::from_secs(5)).await? {
 ///     println!("{}", String::from_utf8_lossy(&message.body));
 /// }
-/// consumer.commit().await;
+/// consumer.try_commit().await?;
 /// consumer.stop().await;
 /// # Ok(()) }
 /// ```
@@ -104,8 +104,26 @@ impl PullConsumer {
         assigned.room.notify_one();
     }
 
-    /// Commits everything polled so far, and sends the offsets to the brokers.
+    /// Commits everything polled so far, and sends the offsets to the brokers. A failure is only logged;
+    /// [`PullConsumer::try_commit`] reports it.
     pub async fn commit(&self) {
+        self.advance_to_polled();
+        self.consumer.persist(true).await;
+    }
+
+    /// Like [`PullConsumer::commit`], but succeeds only if the offsets of all assigned queues are stored. A queue that has
+    /// moved to another member since the poll is not committed: that member gets its messages again.
+    ///
+    /// # Errors
+    ///
+    /// A broker refused an offset or did not respond, or a broadcasting consumer could not write its file. Other offsets
+    /// may be stored. The consumer stays usable, and sends the rest again: in the background, and with the next commit.
+    pub async fn try_commit(&self) -> Result<(), ClientError> {
+        self.advance_to_polled();
+        self.consumer.try_persist(true).await
+    }
+
+    fn advance_to_polled(&self) {
         let held: Vec<_> = self.consumer.held.lock().values().cloned().collect();
         for assigned in held {
             // Messages in the cache were not polled yet.
@@ -114,7 +132,6 @@ impl PullConsumer {
                 self.consumer.offsets.lock().advance(&assigned.queue, offset);
             }
         }
-        self.consumer.persist(true).await;
     }
 
     /// Assigns exactly these queues, each from the group's offset on.

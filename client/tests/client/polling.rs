@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{ClientError, Message, PopConfig, PopConsumer, Producer, PullConsumer};
+use client::{ClientError, ConsumerConfig, Message, PopConfig, PopConsumer, Producer, PullConsumer};
 use protocol::header::PullMessageRequestHeader;
 use protocol::message::MessageFields;
 use protocol::{RequestCode, ResponseCode, sys_flag};
@@ -47,6 +47,22 @@ async fn a_refusal_ends_a_poll_and_the_consumer_recovers() {
     Producer::start(&client, patient("PG")).unwrap().send(Message::new("T", "m")).await.unwrap();
     assert_eq!(text(&consumer.poll(TIMEOUT).await[0]), "m");
     assert!(consumer.try_poll(Duration::ZERO).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_refused_commit_is_reported_and_the_next_one_stores_the_offset() {
+    let cluster = Cluster::start(1, &[("T", 1)]);
+    let (broker, client) = (&cluster.brokers[0], cluster.client());
+    Producer::start(&client, patient("PG")).unwrap().send(Message::new("T", "m")).await.unwrap();
+    let config = ConsumerConfig { auto_commit: false, ..quick("G").subscribe("T", "*") };
+    let consumer = PullConsumer::start(&client, config).await.unwrap();
+    assert_eq!(consumer.poll(TIMEOUT).await.len(), 1);
+    broker.refuse_all.lock().insert(RequestCode::UpdateConsumerOffset as i32, ResponseCode::NoPermission);
+    let error = consumer.try_commit().await.unwrap_err();
+    assert_eq!(error.response_code(), Some(client::ResponseCode::NoPermission));
+    broker.refuse_all.lock().clear();
+    consumer.try_commit().await.unwrap();
+    assert_eq!(broker.offset("G", "T", 0), Some(1));
 }
 
 #[tokio::test]
