@@ -11,6 +11,8 @@ clusterName: DefaultCluster
 
 # Each group has three replicas and one broker name. More groups take more messages; a topic has queues in all of them.
 groups: 1
+# When you raise `groups`, name the new broker names, for instance [broker-1]. They start closed to producers, until `mqadmin addBroker`.
+addGroups: []
 # An upgrade that lowers `groups` fails unless this names the broker names that it stops, for instance [broker-2]. Drain them first.
 removeGroups: []
 
@@ -47,6 +49,15 @@ nameServer:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
+  # Brokers and the console have the following too.
+  podLabels: {}
+  podAnnotations: {}
+  priorityClassName: ""
+  # Each field of these three replaces the chart's, and null removes it: OpenShift needs that for runAsUser, runAsGroup and fsGroup.
+  # The chart's only affinity is the podAntiAffinity that keeps replicas, and name servers, on different nodes.
+  affinity: {}
+  podSecurityContext: {}
+  securityContext: {}
 
 broker:
   # Every key of a broker's configuration, for instance fileReservedTime: 48.
@@ -57,6 +68,8 @@ broker:
   # Routes name the Service RELEASE-group-N, so that remoting clients reach the next leader at once. false: they name the leader's
   # pod, and a failover takes up to 30 s. Clients that reach pods but no Service need that.
   groupAddress: true
+  # An upgrade fails if it would restart one of only two ready replicas. true accepts that their group pauses.
+  upgradeWhileDegraded: false
   storage:
     # An upgrade alone cannot change it: see "Grow the disks" in docs/kubernetes.md.
     size: 50Gi
@@ -76,6 +89,12 @@ broker:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
+  podLabels: {}
+  podAnnotations: {}
+  priorityClassName: ""
+  affinity: {}
+  podSecurityContext: {}
+  securityContext: {}
 
 # The Service RELEASE-grpc, for RocketMQ's 5.x clients.
 grpc:
@@ -134,6 +153,12 @@ console:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
+  podLabels: {}
+  podAnnotations: {}
+  priorityClassName: ""
+  affinity: {}
+  podSecurityContext: {}
+  securityContext: {}
   ingress:
     enabled: false
     className: ""

@@ -58,6 +58,67 @@ the same name. */ -}}
 {{- if .root.Values.singleNode }}{{ omit (.values.resources | default dict) "requests" | toYaml }}{{ else }}{{ toYaml .values.resources }}{{ end }}
 {{- end }}
 
+{{- /* The YAML in `defaults`, with each field that `given` has replaced. A field that is null there is left out. */ -}}
+{{- define "trireme.replaced" -}}
+{{- $fields := fromYaml .defaults }}
+{{- range $key, $value := .given }}
+{{- if kindIs "invalid" $value }}{{ $_ := unset $fields $key }}{{ else }}{{ $_ := set $fields $key $value }}{{ end }}
+{{- end }}
+{{- toYaml $fields }}
+{{- end }}
+
+{{- /* The metadata of a pod. The chart's labels, with its `own`, go before the podLabels of its `values`: selectors rely on them. */ -}}
+{{- define "trireme.podMetadata" -}}
+labels: {{ merge .own (include "trireme.labels" .root | fromYaml) (.values.podLabels | default dict) | toYaml | nindent 2 }}
+{{- with .values.podAnnotations }}
+annotations: {{ toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- /* What the specs of all pods have. `affinity` is the chart's own, as YAML. */ -}}
+{{- define "trireme.podSpec" -}}
+automountServiceAccountToken: false
+{{- with .root.Values.image.pullSecrets }}
+imagePullSecrets: {{ toYaml . | nindent 2 }}
+{{- end }}
+{{- with include "trireme.serviceAccount" .root }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+{{- with .values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+securityContext: {{ include "trireme.replaced" (dict "defaults" (include "trireme.podSecurity" .) "given" .values.podSecurityContext) | nindent 2 }}
+{{- with include "trireme.replaced" (dict "defaults" (.affinity | default "{}") "given" .values.affinity) | fromYaml }}
+affinity: {{ toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- define "trireme.brokerAffinity" -}}
+{{- if not .root.Values.singleNode }}
+podAntiAffinity:
+  requiredDuringSchedulingIgnoredDuringExecution:
+    - topologyKey: kubernetes.io/hostname
+      labelSelector:
+        matchLabels:
+          app.kubernetes.io/instance: {{ .root.Release.Name }}
+          app.kubernetes.io/component: broker
+          trireme/group: {{ quote .group }}
+{{- end }}
+{{- end }}
+
+{{- /* Not a second spread constraint: the scheduler ignores both on nodes without a zone. */ -}}
+{{- define "trireme.nameServerAffinity" -}}
+podAntiAffinity:
+  preferredDuringSchedulingIgnoredDuringExecution:
+    - weight: 100
+      podAffinityTerm:
+        topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels:
+            app.kubernetes.io/instance: {{ .Release.Name }}
+            app.kubernetes.io/component: namesrv
+{{- end }}
+
 {{- define "trireme.podSecurity" -}}
 runAsNonRoot: true
 runAsUser: 10001

@@ -66,21 +66,10 @@ spec:
       app.kubernetes.io/component: broker
       trireme/group: {{ $group | quote }}
   template:
-    metadata:
-      labels:
-        {{- include "trireme.labels" . | nindent 8 }}
-        app.kubernetes.io/component: broker
-        trireme/group: {{ $group | quote }}
+    metadata: {{ include "trireme.podMetadata" (dict "root" . "values" .Values.broker "own" (dict "app.kubernetes.io/component" "broker" "trireme/group" (toString $group))) | nindent 6 }}
     spec:
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets: {{ toYaml . | nindent 8 }}
-      {{- end }}
-      automountServiceAccountToken: false
-      {{- with include "trireme.serviceAccount" . }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
+      {{- include "trireme.podSpec" (dict "root" . "values" .Values.broker "affinity" (include "trireme.brokerAffinity" (dict "root" . "group" $group))) | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "trireme.gracePeriod" . }}
-      securityContext: {{ include "trireme.podSecurity" . | nindent 8 }}
       {{- with .Values.broker.nodeSelector }}
       nodeSelector: {{ toYaml . | nindent 8 }}
       {{- end }}
@@ -88,11 +77,6 @@ spec:
       tolerations: {{ toYaml . | nindent 8 }}
       {{- end }}
       {{- if not .Values.singleNode }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector: { matchLabels: *labels }
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: {{ .Values.broker.zoneLabel }}
@@ -125,6 +109,9 @@ spec:
             - --set=raftGroupExternalAddress={{ include "trireme.externalAddress" (dict "root" . "group" $group) }}
             {{- end }}
             {{- include "trireme.settings" .Values.broker.config | nindent 12 }}
+            {{- if has (printf "broker-%d" $group) (.Values.addGroups | default list) }}
+            - --set=brokerPermission=4
+            {{- end }}
             {{- with $metricsPort }}
             {{- include "trireme.metricsSettings" . | nindent 12 }}
             {{- end }}
@@ -153,7 +140,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           resources: {{ include "trireme.resources" (dict "root" . "values" .Values.broker) | nindent 12 }}
-          securityContext: {{ include "trireme.containerSecurity" . | nindent 12 }}
+          securityContext: {{ include "trireme.replaced" (dict "defaults" (include "trireme.containerSecurity" .) "given" .Values.broker.securityContext) | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /data }
             {{- if .Values.broker.configSecret }}

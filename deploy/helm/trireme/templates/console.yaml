@@ -48,19 +48,9 @@ spec:
       app.kubernetes.io/instance: {{ .Release.Name }}
       app.kubernetes.io/component: console
   template:
-    metadata:
-      labels:
-        {{- include "trireme.labels" . | nindent 8 }}
-        app.kubernetes.io/component: console
+    metadata: {{ include "trireme.podMetadata" (dict "root" . "values" .Values.console "own" (dict "app.kubernetes.io/component" "console")) | nindent 6 }}
     spec:
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets: {{ toYaml . | nindent 8 }}
-      {{- end }}
-      automountServiceAccountToken: false
-      {{- with include "trireme.serviceAccount" . }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
-      securityContext: {{ include "trireme.podSecurity" . | nindent 8 }}
+      {{- include "trireme.podSpec" (dict "root" . "values" .Values.console) | nindent 6 }}
       containers:
         - name: console
           image: {{ include "trireme.image" (dict "root" . "program" "console") }}
@@ -102,7 +92,7 @@ spec:
             tcpSocket: { port: http }
             periodSeconds: 10
           resources: {{ include "trireme.resources" (dict "root" . "values" .Values.console) | nindent 12 }}
-          securityContext: {{ include "trireme.containerSecurity" . | nindent 12 }}
+          securityContext: {{ include "trireme.replaced" (dict "defaults" (include "trireme.containerSecurity" .) "given" .Values.console.securityContext) | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /data }
             {{- if $secret }}

@@ -39,27 +39,9 @@ spec:
       app.kubernetes.io/instance: {{ .Release.Name }}
       app.kubernetes.io/component: namesrv
   template:
-    metadata:
-      labels:
-        {{- include "trireme.labels" . | nindent 8 }}
-        app.kubernetes.io/component: namesrv
+    metadata: {{ include "trireme.podMetadata" (dict "root" . "values" .Values.nameServer "own" (dict "app.kubernetes.io/component" "namesrv")) | nindent 6 }}
     spec:
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets: {{ toYaml . | nindent 8 }}
-      {{- end }}
-      automountServiceAccountToken: false
-      {{- with include "trireme.serviceAccount" . }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
-      securityContext: {{ include "trireme.podSecurity" . | nindent 8 }}
-      # Not a second spread constraint: the scheduler ignores both on nodes without a zone.
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector: { matchLabels: *labels }
+      {{- include "trireme.podSpec" (dict "root" . "values" .Values.nameServer "affinity" (include "trireme.nameServerAffinity" .)) | nindent 6 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: {{ .Values.broker.zoneLabel }}
@@ -99,7 +81,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources: {{ include "trireme.resources" (dict "root" . "values" .Values.nameServer) | nindent 12 }}
-          securityContext: {{ include "trireme.containerSecurity" . | nindent 12 }}
+          securityContext: {{ include "trireme.replaced" (dict "defaults" (include "trireme.containerSecurity" .) "given" .Values.nameServer.securityContext) | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /data }
             {{- if .Values.nameServer.configSecret }}
