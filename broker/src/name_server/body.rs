@@ -1,5 +1,5 @@
 //! The body of a registration. As a rule it has all topics, so that a restarted name server knows everything after one registration.
-//! A broker with many topics sends only those that changed, where the name server takes that (docs/adr/0034).
+//! After a change a broker sends only the topics that changed, where the name server takes that (docs/adr/0034).
 
 use std::sync::Arc;
 
@@ -17,8 +17,6 @@ use crate::topic::{Topic, TopicTable};
 
 /// A longer body is compressed: a frame has room for 16 MiB.
 const PLAIN_BYTES_MAX: usize = 4 << 20;
-/// So many topics are always registered together: that takes a millisecond or two.
-const FEW_TOPICS: usize = 256;
 
 /// Encodes the body, once for all name servers.
 #[derive(Debug)]
@@ -43,8 +41,8 @@ pub(super) struct Standing {
 pub(super) struct Encoded {
     pub(super) bytes: Bytes,
     pub(super) is_compressed: bool,
-    /// The revision of the topics, if they are so many that later registrations should have only the changes.
-    pub(super) revision: Option<u64>,
+    /// The revision of the topics.
+    pub(super) revision: u64,
 }
 
 impl RegistrationBody {
@@ -57,7 +55,7 @@ impl RegistrationBody {
         let (version, revision, all, body) = {
             let topics = self.topics.read();
             let version = registered_version(topics.version(), standing);
-            let revision = (topics.len() > FEW_TOPICS).then(|| topics.revision());
+            let revision = topics.revision();
             let mut last = self.last.lock();
             last.take_if(|(known, _)| *known != version);
             let (_, body) = last.get_or_insert_with(|| (version, Arc::default()));
@@ -69,9 +67,7 @@ impl RegistrationBody {
         let broker = Arc::clone(&self.broker);
         let encoding = move || encode(&broker, &all, version, standing.permission, revision);
         // 100,000 topics take a second, which a network thread does not have.
-        let encoding =
-            || async { if revision.is_some() { runtime.blocking(encoding).await } else { encoding() } };
-        Encoded { revision, ..body.get_or_init(encoding).await.clone() }
+        Encoded { revision, ..body.get_or_init(|| runtime.blocking(encoding)).await.clone() }
     }
 
     /// The body with the topics that changed since this revision; `None` when they are not known any more.
@@ -80,7 +76,7 @@ impl RegistrationBody {
         let changed: Vec<_> = topics.changed_since(since)?.cloned().collect();
         let (version, revision) = (registered_version(topics.version(), standing), topics.revision());
         drop(topics);
-        Some(encode(&self.broker, &changed, version, standing.permission, Some(revision)))
+        Some(encode(&self.broker, &changed, version, standing.permission, revision))
     }
 }
 
@@ -89,7 +85,7 @@ fn encode(
     topics: &[Arc<Topic>],
     version: DataVersion,
     permission: i32,
-    revision: Option<u64>,
+    revision: u64,
 ) -> Encoded {
     let lowered = |config: &TopicConfig| TopicConfig {
         perm: config.perm & (permission | perm::INHERIT),

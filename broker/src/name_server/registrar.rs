@@ -255,18 +255,26 @@ impl Registrar {
     ) -> Result<Option<Known>, NotRegistered> {
         let runtime = &self.parts.runtime;
         let (standing, lost) = (self.standing(), self.lost.count.load(Relaxed));
-        let known = known.filter(|known| {
-            (known.standing, known.lost) == (standing, lost) && runtime.now() < known.whole_at
-        });
-        if let Some(known) = known
-            && let Some(body) = self.body.changes(standing, known.revision)
+        let mut known = known.filter(|known| (known.standing, known.lost) == (standing, lost));
+        // The changes go first also when all topics are due. A name server that gets all topics under a new version replaces its
+        // entries, which undoes `wipeWritePerm`.
+        let changes = known.and_then(|known| self.body.changes(standing, known.revision));
+        let due = match known.take_if(|known| runtime.now() >= known.whole_at) {
+            Some(_) => Some(self.body.whole(standing, runtime).await),
+            None => None,
+        };
+        if let Some(body) = changes
             && let Some(revision) = self.send((server, address), standing, body, true).await?
+            && let Some(known) = known
         {
             return Ok(Some(Known { revision, ..known }));
         }
-        let standing = self.standing();
-        let revision =
-            self.send((server, address), standing, self.body.whole(standing, runtime).await, false).await?;
+        let (before, standing) = (standing, self.standing());
+        let whole = match due.filter(|_| standing == before) {
+            Some(whole) => whole,
+            None => self.body.whole(standing, runtime).await,
+        };
+        let revision = self.send((server, address), standing, whole, false).await?;
         Ok(revision.map(|revision| Known {
             standing,
             revision,
@@ -324,10 +332,8 @@ impl Registrar {
                 request.ext_fields.insert(field, value.trim());
             }
         }
-        if body.revision.is_some() {
-            let field = if is_changes { own_fields::ONLY_CHANGES } else { own_fields::TAKES_CHANGES };
-            request.ext_fields.insert(field, "true");
-        }
+        let field = if is_changes { own_fields::ONLY_CHANGES } else { own_fields::TAKES_CHANGES };
+        request.ext_fields.insert(field, "true");
         let timeout = config.broker.register_timeout.duration();
         let answer = self.call(server, request, timeout).await?;
         if let Some(slave) = self.parts.log.slave()
@@ -336,7 +342,7 @@ impl Registrar {
             let (master, ha) = (known.master_addr.as_deref(), known.ha_server_addr.as_deref());
             slave.learn(master.unwrap_or_default(), ha.unwrap_or_default());
         }
-        Ok(body.revision.filter(|_| answer.ext_fields.get(own_fields::TAKES_CHANGES).is_some()))
+        Ok(answer.ext_fields.contains(own_fields::TAKES_CHANGES).then_some(body.revision))
     }
 
     async fn unregister(&self, server: &str, address: &str) {

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::popping::make_topic;
 use crate::simulated::{CLIENT, World};
 use crate::support::{NameServer, start, until};
 use protocol::body::{Body, CreateTopicListRequestBody, RegisterBrokerBody, TopicConfig};
@@ -160,5 +161,28 @@ async fn of_many_topics_only_the_changed_ones_are_registered_where_the_name_serv
     assert_eq!(counts.iter().filter(|count| **count > MANY).count(), 1, "all topics follow every 30 s");
     names.takes_changes.store(false, Ordering::Relaxed);
     assert!(has_all(&create(6_000..6_001).await), "a name server that refuses the changes gets all at once");
+    broker.stop().await.expect("it stops");
+}
+
+/// All topics under a new version would undo `wipeWritePerm`.
+#[tokio::test(start_paused = true)]
+async fn a_new_version_comes_only_with_the_changed_topics_however_few_a_broker_has() {
+    let world = World::new();
+    let (names, _server, address) = NameServer::listen_on(&world.host(CLIENT), &format!("{CLIENT}:9876"));
+    names.takes_changes.store(true, Ordering::Relaxed);
+    let broker = world.start(&[("namesrvAddr", &address)]).await;
+    let client = world.client();
+    // Changes without a pause, across the moment at which all topics are due.
+    tokio::time::sleep(Duration::from_millis(29_900)).await;
+    let settled = names.requests.lock().len() - 1;
+    for number in 0..100 {
+        make_topic(&client, &format!("T{number}"), 1).await;
+    }
+    let topics = |request: &RemotingCommand| {
+        RegisterBrokerBody::decode(&request.body).expect("a body").topic_config_serialize_wrapper
+    };
+    let sent: Vec<_> = names.requests.lock()[settled..].iter().map(topics).collect();
+    let whole = sent.windows(2).filter(|pair| pair[1].topic_config_table.len() > 1);
+    assert_eq!(Vec::from_iter(whole.map(|pair| pair[0].data_version == pair[1].data_version)), [true]);
     broker.stop().await.expect("it stops");
 }

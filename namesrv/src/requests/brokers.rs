@@ -49,14 +49,15 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>) -> Answer {
     let has_field = |name| request.command.ext_fields.get(name).is_some();
     let is_changes = has_field(own_fields::ONLY_CHANGES);
     let mut table = state.table.write();
-    if is_changes && !table.is_continued_by(&new) {
-        // The broker sends all of its topics next.
-        return Ok(success());
-    }
     if let Some(claimant) = claimant
         && let Some(answer) = judge_group(state, &mut table, request, &new, claimant)
     {
         return answer;
+    }
+    // After the judgement, which may have removed the broker name with its topics.
+    if is_changes && !table.is_continued_by(&new) {
+        // The broker sends all of its topics next.
+        return Ok(success());
     }
     let first = table.data_version(&broker).is_none();
     let takes_changes = table.takes_changes() && (is_changes || has_field(own_fields::TAKES_CHANGES));
