@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use protocol::RequestCode;
 use protocol::body::{
     ALL_LITE_TOPICS, Body, ConsumeStats, ConsumeStatsList, MessageQueue, OffsetWrapper,
     QueryConsumeTimeSpanBody, QueueTimeSpan,
@@ -11,6 +10,7 @@ use protocol::body::{
 use protocol::header::{
     GetConsumeStatsInBrokerHeader, GetConsumeStatsRequestHeader, QueryConsumeTimeSpanRequestHeader,
 };
+use protocol::{RequestCode, own_fields};
 
 use super::lite_lag;
 use super::subscriber::Subscriber;
@@ -60,7 +60,7 @@ fn of_group(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
     for topic in topics {
         let Some(topic) = parts.topic_writer.find(&topic) else { continue };
         room.take(&topic)?;
-        add_topic(parts, &header.consumer_group, &topic, &mut stats)?;
+        add_topic(parts, request, &header.consumer_group, &topic, &mut stats)?;
     }
     Ok(success().with_body(stats.encode()))
 }
@@ -79,6 +79,7 @@ fn topics_of(parts: &BrokerParts, group: &str) -> BTreeSet<String> {
 /// Adds the queues of one topic to a group's figures.
 fn add_topic(
     parts: &BrokerParts,
+    request: &Request,
     group: &str,
     topic: &Topic,
     stats: &mut ConsumeStats,
@@ -89,15 +90,18 @@ fn add_topic(
         let queue = MessageQueue::new(topic.name(), &*parts.identity.broker, ALL_LITE_TOPICS);
         stats.offset_table.insert(queue, lite_sums(parts, group));
     }
+    let wants_committed = request.command.ext_fields.contains(own_fields::COMMITTED_OFFSETS);
     for queue in 0..if is_lite { 0 } else { topic.read_queues() } {
         let (position, lag) = subscriber.in_queue(queue);
-        let consumer_offset = position.committed.unwrap_or(0);
+        // A POP group's offset stays at its first open delivery, and RocketMQ's tools would count all that follows as lag.
+        let included = if wants_committed { 0 } else { position.acknowledged };
+        let consumer_offset = position.committed.unwrap_or(0) + included;
         let mut offset = OffsetWrapper {
             broker_offset: position.max,
             consumer_offset,
             last_timestamp: consumed_time(parts, topic.name(), queue, consumer_offset)?,
             pull_offset: position.fetched.unwrap_or(0).max(consumer_offset),
-            acknowledged: Some(position.acknowledged).filter(|count| *count > 0),
+            acknowledged: Some(position.acknowledged - included).filter(|count| *count > 0),
             ..OffsetWrapper::default()
         };
         offset.counted_lag = Some(lag.messages).filter(|count| *count != offset.lag());
@@ -157,7 +161,7 @@ fn of_broker(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
             };
             room.take(&topic)?;
             let mut stats = ConsumeStats::default();
-            add_topic(parts, &group, &topic, &mut stats)?;
+            add_topic(parts, request, &group, &topic, &mut stats)?;
             for offset in stats.offset_table.values() {
                 body.total_diff += offset.lag();
                 body.total_inflight_diff += offset.in_flight();

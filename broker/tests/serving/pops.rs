@@ -3,10 +3,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use broker::Broker;
-use protocol::body::{BatchAck, BatchAckMessageRequestBody, BitSet, Body, SetMessageRequestModeRequestBody};
+use protocol::body::{
+    BatchAck, BatchAckMessageRequestBody, BitSet, Body, ConsumeStats, SetMessageRequestModeRequestBody,
+};
 use protocol::header::{PeekMessageRequestHeader, PopMessageResponseHeader};
 use protocol::message::MessageView;
-use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
 
 use crate::popping::{ANY, Ask, INVISIBLE, acknowledge, bodies, hide, is_there, pass, pop, popped, request};
 use crate::simulated::World;
@@ -297,5 +299,25 @@ async fn a_peek_shows_what_a_pop_would_get_and_takes_nothing() {
     assert_eq!(peek(-1, 32).await, nothing);
     let rolled_back = client.call(RemotingCommand::request(RequestCode::PopRollback)).await;
     assert_eq!(rolled_back.code, ResponseCode::Success as i32);
+    broker.stop().await.expect("it stops");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_open_delivery_is_a_lag_of_one_for_tools_that_subtract_offsets() {
+    let (world, broker, client) = begin().await;
+    for body in ["open", "b", "c", "d"] {
+        client.send("TopicA", 0, body, "").await;
+    }
+    for message in &pop(&world, &client, ANY).await[1..] {
+        assert_eq!(acknowledge(&client, message).await, 0);
+    }
+    let stock = RemotingCommand::request(RequestCode::GetConsumeStats).with_ext("consumerGroup", "G");
+    let own = stock.clone().with_ext(own_fields::COMMITTED_OFFSETS, "true");
+    for (request, expected) in [(stock, 3), (own, 0)] {
+        let stats = ConsumeStats::decode(&client.call(request).await.body).expect("a body");
+        let offsets =
+            stats.offset_table.values().find(|offsets| offsets.broker_offset == 4).expect("the queue");
+        assert_eq!((offsets.consumer_offset, offsets.lag(), offsets.in_flight()), (expected, 1, 1));
+    }
     broker.stop().await.expect("it stops");
 }

@@ -50,6 +50,8 @@ pub const KNOWN_GROUP: &str = "knownRaftGroup";
 pub const TAKES_CHANGES: &str = "takesChanges";
 /// In a registration: it has only the topics that changed since the last one.
 pub const ONLY_CHANGES: &str = "onlyChanges";
+/// In a request for the lag of groups: the tool wants their committed offsets, and subtracts what is acknowledged after these itself.
+pub const COMMITTED_OFFSETS: &str = "committedOffsets";
 /// In a registration: the replica's id while it does not lead.
 pub const REPLICA_ID: &str = "replicaId";
 /// In a registration: the address that leads to any replica of the group.

@@ -9,7 +9,7 @@ use protocol::header::{
     GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader, GetConsumerRunningInfoRequestHeader,
 };
 use protocol::json::Value;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, topic};
 
 use crate::error::AdminError;
 use crate::session::{Session, reachable};
@@ -49,7 +49,8 @@ pub async fn stats_at(
         topic: topic.map(Into::into),
         topic_list: None,
     };
-    session.body_of(address, RemotingCommand::request_with(RequestCode::GetConsumeStats, &header)).await
+    let request = RemotingCommand::request_with(RequestCode::GetConsumeStats, &header);
+    session.body_of(address, request.with_ext(own_fields::COMMITTED_OFFSETS, "true")).await
 }
 
 /// The offsets of a group at all these brokers.

@@ -3,7 +3,7 @@
 use jiff::tz::TimeZone;
 use protocol::body::ConsumeStatsList;
 use protocol::header::GetConsumeStatsInBrokerHeader;
-use protocol::{RemotingCommand, RequestCode};
+use protocol::{RemotingCommand, RequestCode, own_fields};
 
 use crate::call::{Call, Command};
 use crate::options::Opt;
@@ -24,7 +24,8 @@ pub(crate) const COMMAND: Command = Command {
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let header = GetConsumeStatsInBrokerHeader { is_order: call.given.truth("o").unwrap_or_default() };
-    let request = RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header);
+    let request = RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header)
+        .with_ext(own_fields::COMMITTED_OFFSETS, "true");
     let list: ConsumeStatsList = call.session.body_of(call.given.need("b"), request).await?;
     let level = call.given.number("l")?.unwrap_or(0);
     call.out.show(&table(&list, level, &call.session.zone), Shown::body(&list))?;

@@ -20,7 +20,7 @@ use protocol::header::{
     QueryConsumeQueueRequestHeader, ViewMessageRequestHeader,
 };
 use protocol::message::MessageExt;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, properties, topic};
 
 use super::collect::Server;
 use super::rules::Options;
@@ -116,8 +116,12 @@ fn each<F: Future>(
 
 async fn offsets(server: Server<'_>) -> Result<Offsets, Failure> {
     let header = GetConsumeStatsInBrokerHeader { is_order: false };
-    let list: ConsumeStatsList =
-        server.body(RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header)).await?;
+    let list: ConsumeStatsList = server
+        .body(
+            RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header)
+                .with_ext(own_fields::COMMITTED_OFFSETS, "true"),
+        )
+        .await?;
     let mut all = Offsets::new();
     for (group, of_topics) in list.consume_stats_list.into_iter().flatten() {
         for (queue, offsets) in of_topics.into_iter().flat_map(|stats| stats.offset_table) {
