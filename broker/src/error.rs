@@ -184,6 +184,8 @@ pub enum BrokerError {
     QueryEmpty,
     #[error("topic[{topic}] not exist")]
     AdminTopicUnknown { topic: String },
+    #[error("Target offset {offset} not in consume queue range [{min}-{max}]")]
+    ResetOutsideQueue { offset: i64, min: u64, max: u64 },
     #[error("{queue}@{topic} is not exist!")]
     ConsumeQueueUnknown { topic: String, queue: u32 },
     #[error("The topic[{topic}] is conflict with system topic.")]
@@ -358,6 +360,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::NotYetAccepting { .. }
             | BrokerError::FilterUnserved(_)
             | BrokerError::GroupEmpty { .. }
+            | BrokerError::ResetOutsideQueue { .. }
             | BrokerError::ConsumeQueueUnknown { .. }
             | BrokerError::ProducerOffline { .. }
             | BrokerError::ReplyClientOffline { .. }

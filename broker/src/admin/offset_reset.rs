@@ -21,6 +21,8 @@ use crate::topic::Topic;
 
 /// The time that means "the end of the queue".
 const TO_THE_END: i64 = -1;
+/// The offset that means "search by the time".
+const BY_TIME: i64 = -1;
 /// The most lite topics in one change, and in the response.
 const LITE_TOPICS_TOGETHER: usize = 1_000;
 
@@ -173,7 +175,11 @@ fn wanted_offset(
 ) -> Result<i64, BrokerError> {
     let (min, max) =
         (parts.store.min_offset(&header.topic, queue), parts.store.show_max_offset(&header.topic, queue)?);
-    if let Some(offset) = header.offset.filter(|offset| *offset >= 0 && header.queue_id >= 0) {
+    if let Some(offset) = header.offset.filter(|offset| *offset != BY_TIME && header.queue_id >= 0) {
+        // A mistyped offset would skip the backlog. RocketMQ allows one past the end. An expired offset skips nothing.
+        if !(0..=signed(max) + 1).contains(&offset) {
+            return Err(BrokerError::ResetOutsideQueue { offset, min, max });
+        }
         return Ok(offset.clamp(signed(min), signed(max)));
     }
     if header.timestamp == TO_THE_END {

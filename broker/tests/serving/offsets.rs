@@ -1,5 +1,6 @@
 //! Consumer offsets and the ends of queues.
 
+use crate::simulated::World;
 use crate::support::{commit_request, reset_header, start, until};
 use crate::trio::Trio;
 use protocol::body::{Body, ResetOffsetBody};
@@ -153,4 +154,23 @@ async fn a_reset_goes_forwards_without_force_too() {
     let pulled = client.pull("G", "TopicA", 0, 1).await;
     assert_eq!((pulled.code, pulled.next), (21, 3));
     served.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reset_to_an_offset_beyond_the_queue_is_refused_and_skips_nothing() {
+    let world = World::new();
+    let (broker, client) = (world.start(&[]).await, world.client());
+    client.consume("c1", "G", "TopicA", "*").await;
+    for body in ["a", "b", "c"] {
+        client.send("TopicA", 0, body, "").await;
+    }
+    for (offset, code, after) in
+        [(1, 0, 1), (5, 1, 1), (i64::MAX, 1, 1), (-2, 1, 1), (3, 0, 3), (-1, 0, 0), (4, 0, 3)]
+    {
+        let reset =
+            ResetOffsetRequestHeader { queue_id: 0, offset: Some(offset), ..reset_header("G", "TopicA") };
+        assert_eq!(client.ask(RequestCode::InvokeBrokerToResetOffset, &reset).await.code, code, "{offset}");
+        assert_eq!(client.offset("G", "TopicA", None).await, (0, Some(after)), "{offset}");
+    }
+    broker.stop().await.expect("it stops");
 }

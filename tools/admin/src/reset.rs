@@ -71,10 +71,13 @@ impl Reset<'_> {
             // A group without connected consumers cannot overwrite the offset.
             Err(error) if error.is(ResponseCode::ConsumerNotOnline) => {
                 offsets::set_consumed(session, address, self.group, &queue, offset).await?;
+                Ok(offset)
             }
-            outcome => drop(outcome?),
+            outcome => {
+                let moved = outcome?.offset_table.into_iter().find(|(one, _)| one.queue_id == queue.queue_id);
+                Ok(moved.map_or(offset, |(_, offset)| offset))
+            }
         }
-        Ok(offset)
     }
 
     /// The offset in one queue at the reset's time.
