@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use disk::{Bug, planted};
 use parking_lot::{RwLock, RwLockReadGuard};
-use protocol::body::{DataVersion, SubscriptionGroupConfig, SubscriptionGroupWrapper};
+use protocol::body::{DataVersion, FORBIDDEN_TO_READ, SubscriptionGroupConfig, SubscriptionGroupWrapper};
 use protocol::json::Json;
 use protocol::{RequestCode, light, topic};
 use serde::{Deserialize, Serialize};
@@ -22,8 +22,6 @@ use crate::state::{
 
 /// The table's number in the log.
 const TABLE: TableId = TableId::ConsumerGroups;
-/// The forbidden bit that means reading. Source: RocketMQ `SubscriptionGroupManager.forbiddenTable`.
-pub(crate) const FORBIDDEN_TO_READ: i32 = 1;
 
 /// One change of the consumer groups.
 ///
@@ -49,7 +47,7 @@ pub(crate) enum GroupChange {
     },
     /// Deletes a group.
     Delete { group: String, stamp: Stamp },
-    /// Forbids a topic to a group, or allows it again. Bit 0 stands for reading.
+    /// Forbids a topic to a group, or allows it again.
     Forbid { group: String, topic: String, bits: i32, stamp: Stamp },
 }
 
@@ -116,7 +114,7 @@ impl Group {
     }
 }
 
-/// Topic → forbidden bits (bit 0: reading), by group.
+/// Topic → forbidden bits, by group.
 type Forbidden = BTreeMap<String, BTreeMap<String, i32>>;
 
 /// The consumer groups at one moment. A copy shares them.
@@ -386,6 +384,18 @@ mod tests {
 
     fn apply(table: &GroupTable, change: GroupChange) {
         table.apply(&Change::from(change).bytes).unwrap();
+    }
+
+    #[test]
+    fn the_bans_of_rocketmq_and_of_earlier_releases_hold() {
+        let table = GroupTable::new(10);
+        table
+            .replace(br#"{"forbiddenTable":{"G":{"Java":4,"Old":1,"Write":2}},"subscriptionGroupTable":{}}"#)
+            .unwrap();
+        assert_eq!(
+            ["Java", "Old", "Write"].map(|topic| table.read().is_forbidden("G", topic)),
+            [true, true, false]
+        );
     }
 
     #[test]

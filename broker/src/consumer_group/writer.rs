@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use protocol::body::{Body, SubscriptionGroupConfig};
+use protocol::body::{Body, FORBIDDEN_TO_READ, SubscriptionGroupConfig};
 use protocol::topic;
 use runtime::Runtime;
 
 use super::lite::check_attribute;
-use super::table::{FORBIDDEN_TO_READ, Group, GroupChange, GroupTable};
+use super::table::{Group, GroupChange, GroupTable};
 use crate::config::LiveConfig;
 use crate::consumer_offset::OffsetChange;
 use crate::error::BrokerError;

@@ -113,6 +113,7 @@ async fn groups_are_made_shown_forbidden_and_deleted() {
     assert_eq!(client.pull("G", "TopicA", 0, 0).await.code, 16);
     let all: SubscriptionGroupWrapper =
         body(&client, RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig)).await;
+    assert_eq!(all.forbidden_table.expect("bans")["G"]["TopicA"], 4 | 1, "for RocketMQ and for release 0.4");
     assert!(
         all.subscription_group_table.contains_key("Made")
             && all.subscription_group_table.contains_key("TOOLS_CONSUMER")

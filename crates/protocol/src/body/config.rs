@@ -7,6 +7,10 @@ use crate::json::Value;
 use crate::json::macros::{bodies, json_enums};
 use crate::perm;
 
+/// The bits of `forbiddenTable` of which each keeps a group from reading a topic. A ban sets both: RocketMQ reads 4
+/// (`PermName.INDEX_PERM_READ`), and replicas and slaves up to release 0.4 read 1.
+pub const FORBIDDEN_TO_READ: i32 = perm::READ | 1;
+
 json_enums! {
     /// Whether a message has one tag or several.
     TopicFilterType {

@@ -9,7 +9,7 @@ use config::{SEND_LIMITS, SendLimits};
 use daemon::{Properties, Value};
 use diagnostics::GroupsByTopic;
 use protocol::body::{
-    AclInfo, Body, CreateTopicListRequestBody, GetBrokerClusterAclConfigResponseBody,
+    AclInfo, Body, CreateTopicListRequestBody, FORBIDDEN_TO_READ, GetBrokerClusterAclConfigResponseBody,
     MessageRequestModeSerializeWrapper, SetMessageRequestModeRequestBody, SubscriptionGroupList, TopicConfig,
     UserInfo,
 };
@@ -25,8 +25,6 @@ use crate::topics::added_attributes;
 
 /// The most topics or groups of one request.
 const BATCH_MAX: usize = 100;
-/// The bit of a group that may not read a topic. Source: RocketMQ `PermName.INDEX_PERM_READ`.
-const FORBIDDEN_TO_READ: i32 = 1;
 
 /// All tables of one broker name.
 pub(super) struct Tables<'a> {

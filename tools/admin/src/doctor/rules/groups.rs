@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use protocol::body::SubscriptionGroupConfig;
+use protocol::body::{FORBIDDEN_TO_READ, SubscriptionGroupConfig};
 use protocol::topic;
 
 use super::{Exam, Group};
@@ -11,9 +11,6 @@ use crate::doctor::finding::Subject;
 use crate::doctor::snapshot::{Broker, Tables};
 use crate::doctor::words::{list, several};
 use crate::groups::is_system_group;
-
-/// The bit of a forbidden topic. Source: RocketMQ `PermName.INDEX_PERM_READ`.
-const READ_FORBIDDEN: i32 = 1 << 2;
 
 /// A group on one broker.
 type Held<'a> = (&'a Broker, &'a SubscriptionGroupConfig);
@@ -55,7 +52,7 @@ pub(super) fn check_asked(exam: &mut Exam<'_>, name: &str) {
 /// Whether the broker refuses this group's reads of this topic.
 pub(super) fn is_forbidden(tables: &Tables, group: &str, topic: &str) -> bool {
     let bits = tables.groups.forbidden_table.as_ref().and_then(|table| table.get(group)?.get(topic));
-    bits.is_some_and(|bits| bits & READ_FORBIDDEN != 0)
+    bits.is_some_and(|bits| bits & FORBIDDEN_TO_READ != 0)
 }
 
 fn missing(exam: &mut Exam<'_>, name: &str, group: &Group<'_>, held: &[Held<'_>]) {
