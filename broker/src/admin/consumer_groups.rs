@@ -8,10 +8,9 @@ use protocol::body::{
     SubscriptionGroupConfig, SubscriptionGroupList, TopicList,
 };
 use protocol::header::{
-    DeleteSubscriptionGroupRequestHeader, GetConsumerListByGroupRequestHeader,
-    GetSubscriptionGroupConfigRequestHeader, QuerySubscriptionByConsumerRequestHeader,
-    QueryTopicConsumeByWhoRequestHeader, QueryTopicsByConsumerRequestHeader,
-    UpdateGroupForbiddenRequestHeader,
+    GetConsumerListByGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader,
+    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader,
+    QueryTopicsByConsumerRequestHeader, UpdateGroupForbiddenRequestHeader,
 };
 
 use super::lite_lag::groups_by_parent;
@@ -28,7 +27,6 @@ pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
             .audited(header_and_body),
         Row::new(Code::UpdateAndCreateSubscriptionGroupList, Change, Run::waits(parts, update_list))
             .audited(header_and_body),
-        Row::new(Code::DeleteSubscriptionGroup, Change, Run::waits(parts, delete)),
         Row::new(Code::UpdateAndGetGroupForbidden, Change, Run::waits(parts, forbid)),
         Row::new(Code::GetAllSubscriptionGroupConfig, Read, Run::worker(parts, all)),
         Row::new(Code::GetSubscriptionGroupConfig, Read, Run::waits(parts, get)),
@@ -48,14 +46,6 @@ async fn update(parts: Arc<BrokerParts>, request: Request) -> Answer {
 /// UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST.
 async fn update_list(parts: Arc<BrokerParts>, request: Request) -> Answer {
     parts.group_writer.put(SubscriptionGroupList::decode(request.body())?.group_config_list).await?;
-    Ok(success())
-}
-
-/// DELETE_SUBSCRIPTIONGROUP.
-async fn delete(parts: Arc<BrokerParts>, request: Request) -> Answer {
-    let header: DeleteSubscriptionGroupRequestHeader = request.header()?;
-    parts.group_writer.delete(&header.group_name, header.clean_offset).await?;
-    parts.stats.forget(&header.group_name);
     Ok(success())
 }
 

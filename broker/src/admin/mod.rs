@@ -5,6 +5,7 @@ mod config;
 mod consumer_groups;
 mod consumer_lag;
 mod consumer_offsets;
+mod deletion;
 mod diagnostics;
 mod lite;
 pub(crate) mod lite_lag;
@@ -33,6 +34,7 @@ pub(crate) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
     let of_subjects = [
         topics::rows(parts),
         consumer_groups::rows(parts),
+        deletion::rows(parts),
         consumer_offsets::rows(parts),
         offset_reset::rows(parts),
         consumer_lag::rows(parts),

@@ -7,14 +7,13 @@ use protocol::body::{
     Body, CreateTopicListRequestBody, TopicConfig, TopicConfigAndMappingSerializeWrapper,
     TopicConfigAndQueueMapping, TopicFilterType, TopicList,
 };
-use protocol::header::{CreateTopicRequestHeader, DeleteTopicRequestHeader, GetTopicConfigRequestHeader};
-use protocol::{RequestCode, json, light, topic};
+use protocol::header::{CreateTopicRequestHeader, GetTopicConfigRequestHeader};
+use protocol::{RequestCode, json, topic};
 
 use crate::config::queue_mapping::{MappingError, QueueMapping};
-use crate::consumer_offset::OffsetChange;
 use crate::error::BrokerError;
 use crate::lite::delete_lite_topics;
-use crate::log::{change, fence};
+use crate::log::fence;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success};
 use crate::topic::Topic;
@@ -30,7 +29,6 @@ pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
             .audited(header_and_body),
         Row::new(Code::UpdateAndCreateStaticTopic, Change, Run::waits(parts, update_static))
             .audited(header_and_body),
-        Row::new(Code::DeleteTopicInBroker, Change, Run::waits(parts, delete)),
         Row::new(Code::CleanUnusedTopic, Change, Run::waits(parts, delete_unused)),
         Row::new(Code::GetAllTopicConfig, Read, Run::worker(parts, all)),
         Row::new(Code::GetTopicConfig, Read, Run::here(parts, get)),
@@ -146,27 +144,6 @@ fn filter_type(text: &str) -> Result<TopicFilterType, BrokerError> {
         value: text.chars().take(64).collect(),
         allowed: "SINGLE_TAG or MULTI_TAG",
     })
-}
-
-/// DELETE_TOPIC_IN_BROKER: deletes configuration, queues and offsets.
-async fn delete(parts: Arc<BrokerParts>, request: Request) -> Answer {
-    let header: DeleteTopicRequestHeader = request.header()?;
-    let name = header.topic.as_str();
-    let queue = parts.store.light().get(name);
-    // Tools ask every broker name, and most lack the light queue. Its name need not be valid for a topic.
-    let is_light = queue.is_some() || parts.topics.check_light_name(name, &parts.store).is_ok();
-    if is_light && light::lite_topic_of(name).is_none() {
-        if let Some(queue) = queue {
-            parts.writer.delete_light_queue(name, queue).await?;
-        }
-        change(&*parts.log, &[OffsetChange::RemoveTopic { topic: name.to_owned() }.into()]).await?;
-    } else {
-        parts.topic_writer.delete(name).await?;
-        delete_lite_topics(&parts.writer, name).await?;
-    }
-    parts.stats.forget(&header.topic);
-    parts.features.iter().for_each(|feature| feature.wake_topic(&header.topic));
-    Ok(success())
 }
 
 /// CLEAN_UNUSED_TOPIC: deletes the queues of topics that have no configuration.

@@ -192,13 +192,19 @@ impl TopicWriter {
         self.table.get(&name).ok_or_else(|| self.missing(&name))
     }
 
-    /// Deletes a topic with its queues and offsets; returns after the registration at the name servers.
-    pub(crate) async fn delete(&self, name: &str) -> Result<(), BrokerError> {
+    /// Checks that an administrator may delete a topic of this name.
+    pub(crate) fn check_deletion(&self, name: &str) -> Result<(), BrokerError> {
         topic::validate(name)?;
         self.check_system_topic(name)?;
         if self.store.light().get(name).is_some() {
             self.check_not_light(name)?;
         }
+        Ok(())
+    }
+
+    /// Deletes a topic with its queues and offsets; returns after the registration at the name servers.
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), BrokerError> {
+        self.check_deletion(name)?;
         let was_static = self.table.get(name).is_some_and(|topic| topic.mapping().is_some());
         delete_with_notes(&*self.log, &self.deletion(name)).await?;
         if was_static {

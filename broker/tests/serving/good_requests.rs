@@ -140,6 +140,8 @@ pub fn good(code: RequestCode) -> RemotingCommand {
             let topic_config_list = vec![TopicConfig::new("Other", 4, 4, 6)];
             request.with_body(CreateTopicListRequestBody { topic_config_list }.encode())
         }
+        RequestCode::DeleteTopicInBrokerList => request.with_body(r#"{"topicList":["Other"]}"#),
+        RequestCode::DeleteSubscriptionGroupList => request.with_body(r#"{"groupNameList":["Other"]}"#),
         RequestCode::UpdateAndCreateStaticTopic => request.with_ext("topic", "S").with_body(
             r#"{"bname":"broker-a","epoch":1,"scope":"__global__","totalQueues":2,
             "hostedQueues":{1:[{"bname":"broker-a","logicOffset":0,"queueId":0,"startOffset":0}]}}"#,

@@ -205,3 +205,37 @@ async fn an_offset_that_arrives_after_the_deletion_of_its_group_is_dropped() {
     assert_eq!(offsets.get("G", "TopicA", 0), Some(1), "the next group of this name commits");
     trio.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_list_of_topics_or_groups_is_deleted_unless_one_name_is_refused() {
+    use RequestCode::{DeleteSubscriptionGroupList as Groups, DeleteTopicInBrokerList as Topics};
+    let trio = Trio::start(&[]).await;
+    let leader = trio.leader().await;
+    let (client, parts) = (trio.client(leader), trio.running(leader).broker.parts());
+    let names = ["A", "B", "Kept"];
+    for name in names {
+        client.send(name, 0, "a", "").await;
+    }
+    for name in names {
+        client.consume("c1", name, "Kept", "*").await;
+        assert_eq!(client.commit(name, "Kept", 0, 1).await, 0);
+    }
+    let follower = trio.client((leader + 1) % 3);
+    for (request, body, code, left) in [
+        (Topics, r#"{"topicList":[]}"#, 29, (3, 3)),
+        (Topics, r#"{"topicList":["A","TBW102"]}"#, 29, (3, 3)),
+        (Groups, r#"{"groupNameList":["A"," "]}"#, 29, (3, 3)),
+        (Topics, r#"{"topicList":["A","B","A","Missing"]}"#, 0, (1, 3)),
+        (Groups, r#"{"groupNameList":["A","B"],"cleanOffset":true}"#, 0, (1, 1)),
+    ] {
+        assert_eq!(
+            follower.call(RemotingCommand::request(request).with_body(body)).await.code,
+            code,
+            "{body}"
+        );
+        let topics = names.iter().filter_map(|name| parts.topics.get(name)).count();
+        assert_eq!((topics, names.iter().filter_map(|name| parts.groups.get(name)).count()), left, "{body}");
+    }
+    assert_eq!(names.map(|group| parts.offsets.get(group, "Kept", 0)), [None, None, Some(1)]);
+    trio.stop().await;
+}

@@ -133,6 +133,21 @@ async fn a_slave_of_rocketmq_takes_over_its_static_topics() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slave_accepts_a_deletion_and_keeps_what_its_master_still_has() {
+    let world = World::new();
+    let _names = listen(&world, "10.0.0.9:9876", Arc::new(Names { master: Mutex::new("10.0.0.5") }));
+    let _master = listen(&world, "10.0.0.5:10911", Arc::new(Master::default()));
+    let slave = world.start(&SLAVE).await;
+    pass(Duration::from_secs(30)).await;
+    for code in [RequestCode::DeleteTopicInBroker, RequestCode::DeleteSubscriptionGroup] {
+        let request = RemotingCommand::request(code).with_ext("topic", "T").with_ext("groupName", "G");
+        assert_eq!(world.client().call(request).await.code, 0, "{code}");
+    }
+    assert!(slave.parts().topics.get("T").is_some() && slave.parts().groups.get("G").is_some());
+    slave.stop().await.expect("it stops");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_master_that_leaves_one_question_open_is_asked_again_where_its_queues_end() {
     let world = World::new();
     let names = Arc::new(Names { master: Mutex::new("10.0.0.5") });

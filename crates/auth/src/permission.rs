@@ -46,6 +46,10 @@ pub enum Permission {
     Group,
     /// Permission to create the groups in the body.
     GroupList,
+    /// Permission to delete the topics in the body.
+    TopicDeletions,
+    /// Permission to delete the groups in the body.
+    GroupDeletions,
 }
 
 /// A field that names a resource; a missing one needs no permission.
@@ -158,6 +162,8 @@ pub fn permission(code: RequestCode) -> Permission {
         Code::UpdateAndCreateSubscriptionGroup => Group,
         Code::UpdateAndCreateSubscriptionGroupList => GroupList,
         Code::DeleteSubscriptionGroup => Fields(&[GROUP_NAME], Actions::of(&[Delete])),
+        Code::DeleteTopicInBrokerList => Permission::TopicDeletions,
+        Code::DeleteSubscriptionGroupList => Permission::GroupDeletions,
         Code::UpdateAndGetGroupForbidden => Fields(&[GROUP, TOPIC], CHANGE),
         Code::InvokeBrokerToResetOffset => Fields(&[GROUP, TOPIC], CHANGE),
         Code::CloneGroupOffset => Fields(&[SOURCE_GROUP, DEST_GROUP, TOPIC], CHANGE),
@@ -266,6 +272,7 @@ pub fn is_administration(code: RequestCode) -> bool {
     match permission(code) {
         Permission::Cluster(_) => !is_between_servers,
         Permission::TopicList | Permission::Group | Permission::GroupList => true,
+        Permission::TopicDeletions | Permission::GroupDeletions => true,
         Permission::Fields(_, actions) => {
             let is_clients = matches!(code, Code::UpdateConsumerOffset);
             [Action::Create, Action::Update, Action::Delete].iter().any(|action| actions.has(*action))

@@ -30,6 +30,8 @@ fn line(code: RequestCode) -> String {
         Permission::LiteSubscriptions => "Sub of each group and parent topic in the body".to_owned(),
         Permission::Assignment => "Sub or Get of the group and the topic in the body".to_owned(),
         Permission::TopicList => "Create of each topic in the body".to_owned(),
+        Permission::TopicDeletions => "Delete of each topic in the body".to_owned(),
+        Permission::GroupDeletions => "Delete of each group in the body".to_owned(),
         Permission::Group => "Create of the group in the body".to_owned(),
         Permission::GroupList => "Create of each group in the body".to_owned(),
     };

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use protocol::body::{
-    BatchAckMessageRequestBody, Body, CreateTopicListRequestBody, HeartbeatData, LiteSubscriptionAction,
-    LiteSubscriptionCtlRequestBody, LockBatchRequestBody, QueryAssignmentRequestBody,
-    SubscriptionGroupConfig, SubscriptionGroupList,
+    BatchAckMessageRequestBody, Body, CreateTopicListRequestBody, DeleteSubscriptionGroupListRequestBody,
+    DeleteTopicListRequestBody, HeartbeatData, LiteSubscriptionAction, LiteSubscriptionCtlRequestBody,
+    LockBatchRequestBody, QueryAssignmentRequestBody, SubscriptionGroupConfig, SubscriptionGroupList,
 };
 use protocol::header::SendMessageView;
 use protocol::{RemotingCommand, light, properties, topic};
@@ -89,7 +89,8 @@ pub fn topic_requested(name: &str, actions: Actions) -> Requested<'_> {
 }
 
 fn of_body(permission: Permission, request: &RemotingCommand, list: &mut List<'_>) -> Result<(), AuthError> {
-    let (consume, create) = (Actions::of(&[Action::Sub]), Actions::of(&[Action::Create]));
+    let [consume, create, delete] =
+        [Action::Sub, Action::Create, Action::Delete].map(|action| Actions::of(&[action]));
     let (topic, group) = (ResourceType::Topic, ResourceType::Group);
     match permission {
         Permission::Heartbeat => {
@@ -138,6 +139,14 @@ fn of_body(permission: Permission, request: &RemotingCommand, list: &mut List<'_
             let configs = read::<SubscriptionGroupList>(request)?.group_config_list;
             configs.into_iter().for_each(|config| push_group(list, config));
         }
+        Permission::TopicDeletions => {
+            let names = read::<DeleteTopicListRequestBody>(request)?.topic_list;
+            names.into_iter().for_each(|name| push(list, topic, name.into(), delete));
+        }
+        Permission::GroupDeletions => {
+            let names = read::<DeleteSubscriptionGroupListRequestBody>(request)?.group_name_list;
+            names.into_iter().for_each(|name| push(list, group, name.into(), delete));
+        }
         _ => {}
     }
     Ok(())
@@ -176,7 +185,8 @@ fn push<'a>(list: &mut List<'a>, kind: ResourceType, name: Cow<'a, str>, actions
         (_, Cow::Owned(name)) => (ResourceType::Group, Cow::Owned(group_of(&name).to_owned())),
     };
     let requested = Requested { kind, name, actions };
-    if !list.contains(&requested) {
+    // A body may have a million names, so only the first few are compared.
+    if !list.iter().take(64).any(|known| *known == requested) {
         list.push(requested);
     }
 }
@@ -264,6 +274,9 @@ mod tests {
         }
         let topics = br#"{"topicConfigList":[{"topicName":"a"},{"topicName":"b"}]}"#;
         assert_eq!(asked(RequestCode::UpdateAndCreateTopicList, &[], topics), "Topic:a Topic:b");
+        let names = br#"{"topicList":["a","b"],"groupNameList":["g","h"]}"#;
+        assert_eq!(asked(RequestCode::DeleteTopicInBrokerList, &[], names), "Topic:a Topic:b");
+        assert_eq!(asked(RequestCode::DeleteSubscriptionGroupList, &[], names), "Group:g Group:h");
         let acks = br#"{"acks":[{"c":"g","t":"t"},{"c":"h","t":"%RETRY%h"}],"brokerName":"b"}"#;
         assert_eq!(asked(RequestCode::BatchAckMessage, &[], acks), "Group:g Topic:t Group:h");
         let lite =

@@ -217,6 +217,8 @@ codes! {
         AuthDeleteAcl = 3008 "AUTH_DELETE_ACL",
         AuthGetAcl = 3009 "AUTH_GET_ACL",
         AuthListAcl = 3010 "AUTH_LIST_ACL",
+        DeleteTopicInBrokerList = 5002 "DELETE_TOPIC_IN_BROKER_LIST",
+        DeleteSubscriptionGroupList = 5003 "DELETE_SUBSCRIPTION_GROUP_LIST",
         RaftStatus = 10101 "RAFT_STATUS",
         RaftAddReplica = 10102 "RAFT_ADD_REPLICA",
         RaftRemoveReplica = 10103 "RAFT_REMOVE_REPLICA",

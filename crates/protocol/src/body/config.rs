@@ -74,6 +74,17 @@ bodies! {
         topic_config_list: Vec<TopicConfig> => "topicConfigList",
     }
 
+    /// DELETE_TOPIC_IN_BROKER_LIST.
+    DeleteTopicListRequestBody {
+        topic_list: Vec<String> => "topicList",
+    }
+
+    /// DELETE_SUBSCRIPTION_GROUP_LIST.
+    DeleteSubscriptionGroupListRequestBody {
+        clean_offset: bool => "cleanOffset",
+        group_name_list: Vec<String> => "groupNameList",
+    }
+
     /// How a group's retries are delayed.
     GroupRetryPolicy {
         customized_retry_policy: Option<Value> => "customizedRetryPolicy",
