@@ -34,6 +34,7 @@ services:
     restart: unless-stopped
     ports:
       - "${LISTEN_IP:-127.0.0.1}:9876:9876"
+      - "${LISTEN_IP:-127.0.0.1}:10899:10899"
       - "${LISTEN_IP:-127.0.0.1}:10901:10901"
       - "${LISTEN_IP:-127.0.0.1}:10911:10911"
       - "${LISTEN_IP:-127.0.0.1}:10921:10921"
