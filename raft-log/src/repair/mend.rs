@@ -309,3 +309,19 @@ impl SegmentRepair {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_one_peer_has_deleted_by_itself_has_not_expired() {
+        let deleted = |is_by_group| Lack::Deleted { before: 4_096, is_by_group };
+        let expired = |one, other| {
+            Hole { range: 0..100, is_classic: false, lacks: [(2, one), (3, other)].into() }.expired_before()
+        };
+        assert_eq!(expired(deleted(false), Lack::Silent(String::new())), None);
+        assert_eq!(expired(deleted(true), Lack::Silent(String::new())), Some(4_096));
+        assert_eq!(expired(deleted(false), deleted(false)), Some(4_096));
+    }
+}
