@@ -5,6 +5,7 @@
 mod disk;
 mod error;
 mod faults;
+mod file_lock;
 mod group_flush;
 mod mapped;
 mod mem;

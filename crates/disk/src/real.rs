@@ -12,10 +12,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rustix::fs::{AtFlags, FallocateFlags, FlockOperation, StatxFlags};
+use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
 use rustix::io::Errno;
 
 use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space};
+use crate::file_lock;
 use crate::mapped;
 use crate::planted::{Bug, planted};
 use crate::populated::Populated;
@@ -182,13 +183,8 @@ impl Disk for RealDisk {
 
     fn lock(&self, path: &Path) -> io::Result<DiskLock> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        // `flock` keeps other brokers of this very process away; the record lock is the one that a Java broker takes.
-        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        match rustix::fs::fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(DiskLock::holding(file)),
-            Err(Errno::ACCESS) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(error) => Err(error.into()),
-        }
+        file_lock::lock(&file)?;
+        Ok(DiskLock::holding(file))
     }
 }
 

@@ -1,0 +1,104 @@
+//! The lock of a file on the machine's own file system.
+//!
+//! It has two parts. `flock` excludes every release of this broker, also within one process, and `mqadmin backup` looks for it. The record
+//! lock excludes RocketMQ. On NFS and SMB the first is itself a record lock of the whole file: it does both jobs, and conflicts with the
+//! second (flock(2), "NFS details").
+
+use std::fs::File;
+use std::io;
+
+use rustix::fs::FlockOperation::{self, NonBlockingLockExclusive, Unlock};
+use rustix::io::Errno;
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+
+/// The system calls, which a test replaces by those of other file systems.
+pub(crate) trait Lockable {
+    fn flock(&self, operation: FlockOperation) -> io::Result<()>;
+    /// Returns whether the record lock was granted.
+    fn try_record_lock(&self) -> io::Result<bool>;
+    /// Whether the system reports a lock that conflicts with the record lock.
+    fn reports_conflict(&self) -> bool;
+}
+
+/// Locks the file until it is closed; `WouldBlock` when it is locked already.
+pub(crate) fn lock(file: &impl Lockable) -> io::Result<()> {
+    file.flock(NonBlockingLockExclusive)?;
+    if file.try_record_lock()? {
+        return Ok(());
+    }
+    // A conflict that remains without our `flock` is with another process.
+    file.flock(Unlock)?;
+    if file.reports_conflict() {
+        return Err(io::ErrorKind::WouldBlock.into());
+    }
+    file.flock(NonBlockingLockExclusive)?;
+    // This is granted if the conflict was with a RocketMQ broker that has just ended.
+    file.try_record_lock().map(drop)
+}
+
+impl Lockable for File {
+    fn flock(&self, operation: FlockOperation) -> io::Result<()> {
+        Ok(rustix::fs::flock(self, operation)?)
+    }
+
+    fn try_record_lock(&self) -> io::Result<bool> {
+        match rustix::fs::fcntl_lock(self, NonBlockingLockExclusive) {
+            Ok(()) => Ok(true),
+            Err(Errno::ACCESS | Errno::AGAIN) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn reports_conflict(&self) -> bool {
+        // The query fails only where a file server answers it, and there `flock` meets every conflict.
+        matches!(fcntl_getlk(self, &Flock::from(FlockType::WriteLock)), Ok(Some(_)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[derive(Debug, Default)]
+    struct Model {
+        is_nfs: bool,
+        other_has_flock: bool,
+        other_has_record: bool,
+        has_flock: Cell<bool>,
+        has_record: Cell<bool>,
+    }
+
+    impl Lockable for Model {
+        fn flock(&self, operation: FlockOperation) -> io::Result<()> {
+            if self.other_has_flock || (self.is_nfs && self.other_has_record) {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            self.has_flock.set(operation != Unlock);
+            Ok(())
+        }
+
+        fn try_record_lock(&self) -> io::Result<bool> {
+            self.has_record.set(!self.reports_conflict());
+            Ok(self.has_record.get())
+        }
+
+        fn reports_conflict(&self) -> bool {
+            self.other_has_record || (self.is_nfs && (self.other_has_flock || self.has_flock.get()))
+        }
+    }
+
+    #[test]
+    fn only_another_process_keeps_a_file_from_being_locked_on_nfs_and_elsewhere() {
+        for is_nfs in [false, true] {
+            let free = Model { is_nfs, ..Model::default() };
+            lock(&free).unwrap();
+            assert_eq!((free.has_flock.get(), free.has_record.get()), (true, !is_nfs));
+            for (other_has_flock, other_has_record) in [(true, false), (false, true), (true, true)] {
+                let taken = Model { is_nfs, other_has_flock, other_has_record, ..Model::default() };
+                assert_eq!(lock(&taken).unwrap_err().kind(), io::ErrorKind::WouldBlock, "{taken:?}");
+            }
+        }
+    }
+}
