@@ -64,13 +64,14 @@ impl Space {
     }
 }
 
-/// A lock on a directory's lock file; released when dropped, or when the process dies.
-pub struct DiskLock(#[allow(dead_code, reason = "held for its Drop")] Box<dyn Any + Send + Sync>);
+/// A lock on a directory's lock file; released when its last clone is dropped, or when the process dies.
+#[derive(Clone)]
+pub struct DiskLock(#[allow(dead_code, reason = "held for its Drop")] Arc<dyn Any + Send + Sync>);
 
 impl DiskLock {
     /// Wraps a value that releases the lock when it is dropped.
     pub fn holding(guard: impl Any + Send + Sync) -> Self {
-        Self(Box::new(guard))
+        Self(Arc::new(guard))
     }
 }
 

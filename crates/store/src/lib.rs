@@ -37,7 +37,9 @@ pub use maintenance::retention::RetentionConfig;
 pub use read::light_reader::LightMessage;
 pub use read::lookup::{Boundary, KeyQuery, KeyResult};
 pub use read::request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};
-pub use recovery::log_mismatch::{LogMismatch, checkpoint_position, log_extent, log_mismatch};
+pub use recovery::log_mismatch::{
+    LogMismatch, checkpoint_position, is_log_of_group, log_extent, log_mismatch,
+};
 pub use remote::{RemoteLog, RemoteMessage, RemoteQueue};
 pub use state::counters::{Figures, PUT_TIME_BOUNDS, PutTimes};
 pub use store::MessageStore;

@@ -47,6 +47,11 @@ pub fn checkpoint_position(disk: &Arc<dyn Disk>, root: &Path) -> Result<u64, Sto
     Ok(CheckpointFile::new(Arc::clone(disk), root).load()?.position.unwrap_or_default())
 }
 
+/// Whether that checkpoint says that a Raft group has written the log.
+pub fn is_log_of_group(disk: &Arc<dyn Disk>, root: &Path) -> Result<bool, StoreError> {
+    Ok(CheckpointFile::new(Arc::clone(disk), root).load()?.is_of_group)
+}
+
 /// Compares the log of a store that is not open with its checkpoint. Of RocketMQ's checkpoint only the time is known.
 pub fn log_mismatch(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Option<LogMismatch>, StoreError> {
     let directory = config.commit_log_directory();

@@ -34,7 +34,17 @@ impl MessageStore {
     /// Opens the store under `config.root` and recovers it.
     pub fn open(config: StoreConfig, disk: Arc<dyn Disk>, hooks: Hooks) -> Result<Arc<Self>, StoreError> {
         check(&config)?;
-        let lock = lock(&config, &*disk)?;
+        Self::open_locked(lock(&config, &*disk)?, config, disk, hooks)
+    }
+
+    /// The same for a caller that has the lock of the directory. The store keeps `lock` until it is closed.
+    pub fn open_locked(
+        lock: DiskLock,
+        config: StoreConfig,
+        disk: Arc<dyn Disk>,
+        hooks: Hooks,
+    ) -> Result<Arc<Self>, StoreError> {
+        check(&config)?;
         let directory = config.commit_log_directory();
         let segment_bytes = commit_log::prepare_files(&disk, &directory, config.segment_bytes)?;
         let segments = Segments::open_whole(disk.clone(), directory, segment_bytes)?;
@@ -49,7 +59,18 @@ impl MessageStore {
         hooks: Hooks,
     ) -> Result<Arc<Self>, StoreError> {
         check(&config)?;
-        let lock = lock(&config, &*disk)?;
+        Self::open_locked_on(lock(&config, &*disk)?, segments, config, disk, hooks)
+    }
+
+    /// The same for a caller that has the lock of the directory.
+    pub fn open_locked_on(
+        lock: DiskLock,
+        segments: Arc<Segments>,
+        config: StoreConfig,
+        disk: Arc<dyn Disk>,
+        hooks: Hooks,
+    ) -> Result<Arc<Self>, StoreError> {
+        check(&config)?;
         Self::start(segments, config, disk, hooks, lock, false)
     }
 
