@@ -130,13 +130,23 @@ const ENDPOINT: (&str, &str) = (
      session endpoint mod",
 );
 
+/// The same for a replica: its parts, the struct that holds them, what works on that, and its start.
+const REPLICA: (&str, &str) = (
+    "crates/broker-log/src/raft",
+    "keys answered in_flight leader_state room_search machine_health group_clock group_history name_server_answers log_start \
+     version_table replica_addresses state_file snapshot derived_state integrity role apply stamper \
+     replica questions noted loss leader_transfer group_view group_identity name_servers upgrade membership configured_peers founding \
+     clock_comparison disk_full sick_leader preferred_leader retention comparison answers watch replica_log \
+     start_log classic_store legacy_format salvage new_group startup mod",
+);
+
 /// The known imports that point to the right: crate, file, and the imported module.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("broker-log", "broker_log.rs", "local"),
     ("broker-log", "broker_log.rs", "raft"),
     ("broker-log", "error.rs", "foreign_store"),
     ("broker-log", "group_version.rs", "error"),
-    ("broker-log", "raft/replica.rs", "opening"),
+    ("broker-log", "raft/startup.rs", "opening"),
     ("store", "config.rs", "consume_queue"),
     ("store", "config.rs", "maintenance"),
     ("store", "consume_queue/filter_bitmaps.rs", "read"),
@@ -178,6 +188,7 @@ pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
         unused.iter().map(|known| format!("remove the unused exception {known:?} from xtask/src/folders.rs")),
     );
     faults.extend(faults_in_folder(root, ENDPOINT)?);
+    faults.extend(faults_in_folder(root, REPLICA)?);
     faults.sort();
     faults.dedup();
     Ok(faults)
@@ -186,12 +197,14 @@ pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
 /// Every import between the modules of one folder that points to the right. A module that the order lacks comes first.
 fn faults_in_folder(root: &Path, (folder, order): (&str, &str)) -> anyhow::Result<Vec<String>> {
     let (sources, mut faults) = (root.join(folder), Vec::new());
+    let from_root = format!("crate::{}::", folder.rsplit('/').next().unwrap_or(folder));
     let level = |module: &str| order.split_whitespace().position(|known| known == module);
     for path in bound_files(&sources)? {
         let file = path.strip_prefix(&sources)?.to_string_lossy();
         let own = level(file.split(['/', '.']).next().unwrap_or_default());
         let prefix = "super::".repeat(file.split('/').filter(|part| *part != "mod.rs").count().max(1));
-        let imports = paths(&production_code(&std::fs::read_to_string(&path)?), &prefix);
+        let code = production_code(&std::fs::read_to_string(&path)?);
+        let imports = [paths(&code, &prefix), paths(&code, &from_root)].concat();
         let above = imports.iter().filter_map(|path| path.first()).filter(|import| level(import) > own);
         faults.extend(above.map(|import| {
             format!("{folder}/{file} imports {import}, which is above it in xtask/src/folders.rs")

@@ -7,55 +7,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use raft_log::GroupError;
-use tokio::sync::Notify;
 
-use super::leader_state::{Hold, LeaderState};
 use super::machine_health::Ailment;
 use super::replica::RaftReplica;
+use super::room_search::Search;
 use crate::Leadership;
 
 /// How often a replica checks whether its disk is full. A send that is refused for that triggers the check at once.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long a transfer may take; it usually takes about ten milliseconds.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
-
-/// What a leader with a full disk knows of the other replicas.
-#[derive(Debug, Default)]
-enum Search {
-    /// It has not asked them.
-    #[default]
-    None,
-    /// It is asking them, and serves no request until they have answered.
-    UnderWay { _hold: Hold },
-    /// None has room, or none took over.
-    InVain,
-}
-
-/// The search for a replica with room.
-#[derive(Debug, Default)]
-pub(super) struct RoomSearch {
-    search: Mutex<Search>,
-    wanted: Notify,
-}
-
-impl RoomSearch {
-    /// Called when a send meets a full disk: holds the leader and starts the search, unless a search has already failed.
-    pub(super) fn look_for_some(&self, state: &Arc<LeaderState>) -> bool {
-        let mut search = self.search.lock();
-        if let Search::None = *search {
-            *search = Search::UnderWay { _hold: state.hold() };
-            self.wanted.notify_one();
-        }
-        matches!(*search, Search::UnderWay { .. })
-    }
-
-    /// Ends the search, and its hold.
-    fn end(&self, how: Search) {
-        *self.search.lock() = how;
-    }
-}
 
 /// Runs until it is dropped.
 pub(super) async fn keep_leading_where_there_is_room(replica: Arc<RaftReplica>) {
@@ -110,35 +72,4 @@ pub(super) async fn move_away(replica: &RaftReplica) -> Result<Option<u64>, Grou
         }
     }
     outcome
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Instant;
-
-    use super::*;
-
-    #[test]
-    fn a_full_leader_is_held_while_others_are_asked_and_not_after_that_was_in_vain() {
-        let (state, room) = (Arc::new(LeaderState::new()), RoomSearch::default());
-        state.set(Leadership::Leads { term: 1 }, Instant::now());
-        assert!(room.look_for_some(&state) && room.look_for_some(&state));
-        assert!(!state.leads());
-        room.end(Search::InVain);
-        assert!(state.leads());
-        assert!(!room.look_for_some(&state));
-        assert!(state.leads(), "it refuses, and serves everything else");
-        room.end(Search::None);
-        assert!(room.look_for_some(&state));
-    }
-
-    #[test]
-    fn the_end_of_a_search_leaves_the_hold_of_a_transfer() {
-        let (state, room) = (Arc::new(LeaderState::new()), RoomSearch::default());
-        state.set(Leadership::Leads { term: 1 }, Instant::now());
-        assert!(room.look_for_some(&state));
-        let _transfer = state.hold();
-        room.end(Search::InVain);
-        assert!(!state.leads());
-    }
 }

@@ -13,21 +13,11 @@ use raft_log::Status;
 use raft_rules::{Claim, GroupIdentity, Mark};
 
 use super::questions::{Question, Reply};
-use super::replica::RaftReplica;
+use super::replica::{Prepared, RaftReplica};
 use crate::change;
 
 /// How often the file is compared with the table, and a leader without an id looks for one.
 const PERIOD: Duration = Duration::from_secs(1);
-
-/// The terms for which a leader has completed its identity.
-#[derive(Debug, Default)]
-pub(super) struct Prepared {
-    term: u64,
-    /// The committed index at the beginning of that term.
-    began: u64,
-    /// The last term in which it has counted a loss.
-    loss_term: u64,
-}
 
 impl RaftReplica {
     /// The identity of this replica's group.

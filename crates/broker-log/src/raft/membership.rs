@@ -11,7 +11,7 @@ use super::integrity::{IntegrityStatus, Standing};
 use super::questions::Fitness;
 use super::replica::RaftReplica;
 use super::replica_addresses::{GroupFact, UNDECIDED};
-use super::upgrade::version_max;
+use super::version_table::version_max;
 use crate::state::Change;
 use crate::{BrokerLog, GroupVersion, Leadership, LogError, OperationError, change};
 

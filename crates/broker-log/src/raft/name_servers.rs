@@ -3,60 +3,16 @@
 //! Always true: a replica neither votes nor founds a group before each name server has answered or failed to. A name server's last
 //! answer stands while it cannot be reached.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use raft_log::Status;
 use raft_rules::{KnownGroup, Objection, Witness};
-use tokio::sync::Notify;
 
+use super::name_server_answers::Heard;
 use super::replica::RaftReplica;
 
 /// A replica that finds a leader within this time was only starting, or in an election.
 const REPORTED_AFTER: Duration = Duration::from_secs(3);
-
-/// The answers of the name servers.
-#[derive(Debug)]
-pub(super) struct NameServers {
-    heard: Mutex<Heard>,
-    /// Notified when an answer has changed.
-    pub(super) changed: Notify,
-}
-
-#[derive(Debug)]
-struct Heard {
-    /// Those that have not been asked since the start.
-    awaited: BTreeSet<String>,
-    known: BTreeMap<String, KnownGroup>,
-    /// What each has last said of a group that an operator has given up.
-    forgotten: BTreeMap<String, KnownGroup>,
-    /// What the log was last told.
-    witness: Witness,
-    /// Since when a name server keeps this replica from serving or voting.
-    refused_since: Option<Instant>,
-    /// That refusal in words, once it has lasted.
-    needs: Option<String>,
-}
-
-/// What the log begins with, for these name servers.
-pub(super) fn first_witness(addresses: &[String]) -> Witness {
-    if addresses.is_empty() { Witness::Nothing } else { Witness::Awaited }
-}
-
-impl NameServers {
-    pub(super) fn new(addresses: Vec<String>) -> Self {
-        let (witness, awaited) = (first_witness(&addresses), addresses.into_iter().collect());
-        let (known, forgotten) = Default::default();
-        let heard = Heard { awaited, known, forgotten, witness, refused_since: None, needs: None };
-        Self { heard: Mutex::new(heard), changed: Notify::new() }
-    }
-
-    /// What an operator has to do about a refusal.
-    pub(super) fn needs(&self) -> Option<String> {
-        self.heard.lock().needs.clone()
-    }
-}
 
 impl RaftReplica {
     /// Notes which group a name server knows under this broker name.

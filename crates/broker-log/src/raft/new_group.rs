@@ -11,8 +11,9 @@ use raft_rules::{GroupIdentity, TakeOverRefused};
 use runtime::Runtime;
 use store::Record;
 
+use super::keys::members;
 use super::legacy_format::{LegacyState, bring_up_to_date};
-use super::replica::{DIRECTORY, members};
+use super::replica::DIRECTORY;
 use super::salvage::salvage;
 use super::start_log::{LogParts, open_segments};
 use crate::{OperationError, half_store};

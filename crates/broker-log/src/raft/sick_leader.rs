@@ -4,7 +4,7 @@
 //! receives the lead. If none is, the leader stays.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use config::FlushDiskType;
@@ -21,16 +21,6 @@ const IDLE_PERIOD: Duration = Duration::from_millis(500);
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A replica that has lost the lead learns within this time which other one has it.
 const LEARNT_WITHIN: Duration = Duration::from_secs(2);
-
-/// How often a replica gave the lead away, by reason.
-#[derive(Debug, Default)]
-pub(super) struct GaveAway([AtomicU64; Ailment::ALL.len()]);
-
-impl GaveAway {
-    pub(super) fn count(&self, ailment: Ailment) {
-        self.0[ailment as usize].fetch_add(1, Ordering::Relaxed);
-    }
-}
 
 impl RaftReplica {
     /// How often this replica gave the lead away, by reason.

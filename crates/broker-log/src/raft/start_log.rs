@@ -13,11 +13,11 @@ use store::{MessageStore, Record, SPACER};
 
 use super::apply::{Applier, Sink};
 use super::group_clock::GroupClock;
-use super::name_servers::first_witness;
-use super::retention::LogStart;
+use super::log_start::LogStart;
+use super::name_server_answers::first_witness;
 use super::stamper::QueueStamper;
 use super::state_file::StateFile;
-use super::upgrade::version_max;
+use super::version_table::version_max;
 use crate::OperationError;
 
 /// How often an opening is repeated after a repair that has fetched nothing, as for a classic store's record that no member has.

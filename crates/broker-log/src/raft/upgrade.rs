@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::RaftKeys;
 use disk::{Bug, planted};
 use futures_util::future::join_all;
 use raft_log::GroupError;
@@ -15,7 +14,7 @@ use tokio::sync::mpsc;
 
 use super::replica::RaftReplica;
 use super::replica_addresses::{GroupFact, UNDECIDED};
-use super::version_table::VersionTable;
+use super::version_table::{VersionTable, version_max};
 use crate::state::Change;
 use crate::{BrokerLog, GroupVersion, LogError, OperationError, change};
 
@@ -23,14 +22,6 @@ use crate::{BrokerLog, GroupVersion, LogError, OperationError, change};
 const PERIOD: Duration = Duration::from_millis(500);
 /// How often any other replica checks whether that has become necessary.
 const DECIDED_PERIOD: Duration = Duration::from_secs(1);
-
-/// The latest version that a replica with these keys announces.
-pub(super) fn version_max(keys: &RaftKeys) -> GroupVersion {
-    match keys.group_version_max {
-        0 => GroupVersion::LATEST,
-        held => GroupVersion(held).min(GroupVersion::LATEST),
-    }
-}
 
 impl RaftReplica {
     /// Raises the version to the latest that this release reads. After that no replica can go back to a release that does not read it.

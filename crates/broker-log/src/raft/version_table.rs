@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use config::RaftKeys;
+
 use crate::GroupVersion;
 use crate::state::{Change, Effect, StateError, Table, TableId, decode, encode};
 
@@ -28,6 +30,14 @@ impl VersionTable {
 
     pub(super) fn get(&self) -> GroupVersion {
         GroupVersion(self.0.load(Ordering::Acquire))
+    }
+}
+
+/// The latest version that a replica with these keys announces.
+pub(super) fn version_max(keys: &RaftKeys) -> GroupVersion {
+    match keys.group_version_max {
+        0 => GroupVersion::LATEST,
+        held => GroupVersion(held).min(GroupVersion::LATEST),
     }
 }
 

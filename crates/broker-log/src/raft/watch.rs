@@ -8,13 +8,12 @@ use disk::{Bug, planted};
 use tokio::sync::mpsc;
 
 use super::group_view::advice;
-use super::integrity;
 use super::leader_state::LeaderState;
 use super::replica::RaftReplica;
 use super::role::{self, Act};
 use super::{
-    configured_peers, disk_full, group_clock, group_identity, preferred_leader, questions, retention,
-    sick_leader, upgrade,
+    answers, clock_comparison, comparison, configured_peers, disk_full, group_identity, preferred_leader,
+    retention, sick_leader, upgrade,
 };
 use crate::state::{Change, Stamp, TableId};
 use crate::{BrokerLog, Leadership, LogOwner};
@@ -45,7 +44,7 @@ pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
     tasks.until_stopped("raft version", upgrade::keep_choosing_first_version(Arc::clone(replica), held));
     tasks.until_stopped("raft identity", group_identity::keep_identified(Arc::clone(replica)));
     tasks.until_stopped("raft retention", retention::keep_checking(Arc::clone(replica)));
-    tasks.until_stopped("raft clocks", group_clock::keep_comparing(Arc::clone(replica)));
+    tasks.until_stopped("raft clocks", clock_comparison::keep_comparing(Arc::clone(replica)));
     tasks.until_stopped("raft room", disk_full::keep_leading_where_there_is_room(Arc::clone(replica)));
     tasks.until_stopped(
         "raft machine",
@@ -55,8 +54,8 @@ pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
         "raft preferred leader",
         preferred_leader::keep_preferred_leading(Arc::clone(replica)),
     );
-    questions::start(tasks, replica);
-    integrity::start(tasks, replica);
+    answers::start(tasks, replica);
+    comparison::start(tasks, replica);
     tasks.until_stopped("raft state", keep_saving(Arc::clone(replica)));
 }
 

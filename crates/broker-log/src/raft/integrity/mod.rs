@@ -1,15 +1,9 @@
-//! Replicas compare digests of their queue ends and tables, and one that differs rebuilds itself (docs/adr/0037).
-//!
-//! Always true: a replica begins to serve as the leader only after a comparison since its start, and one that differs serves nothing.
-//! It continues to store the log and to vote, so that the group keeps its majority.
+//! The digests of a replica's queue ends and tables, and what follows from those of the others (docs/adr/0037). `comparison` asks for
+//! them, and acts.
 
-mod answer;
-mod compare;
-mod point;
-mod rebuild;
-mod standing;
-mod verdict;
+pub(super) mod point;
+pub(super) mod standing;
+pub(super) mod verdict;
 
-pub(super) use compare::{answers, start};
 pub(super) use standing::Integrity;
 pub use standing::{IntegrityStatus, Standing};

@@ -8,8 +8,8 @@ use crate::raft::snapshot::FrozenEnds;
 use crate::state::{CopiedTables, Digest, FrozenDigest, StateError};
 
 /// The state after one entry. It is captured at once, and hashed on another thread.
-pub(super) struct Point {
-    pub(super) index: u64,
+pub(in crate::raft) struct Point {
+    pub(in crate::raft) index: u64,
     /// The report without its digests.
     about: Report,
     ends: Mutex<Ends>,
@@ -23,13 +23,18 @@ enum Ends {
 
 impl Point {
     /// No entry may be applied meanwhile.
-    pub(super) fn capture(index: u64, about: Report, tables: &CopiedTables, store: &MessageStore) -> Self {
+    pub(in crate::raft) fn capture(
+        index: u64,
+        about: Report,
+        tables: &CopiedTables,
+        store: &MessageStore,
+    ) -> Self {
         let ends = Mutex::new(Ends::Captured(FrozenEnds::of(store)));
         Self { index, about, ends, tables: tables.freeze_digest() }
     }
 
     /// The first call may take long.
-    pub(super) fn report(&self) -> Result<Report, StateError> {
+    pub(in crate::raft) fn report(&self) -> Result<Report, StateError> {
         let mut ends = self.ends.lock();
         let queues = match &*ends {
             Ends::Captured(ends) => ends.digest(),

@@ -53,12 +53,12 @@ pub struct IntegrityStatus {
 
 #[derive(Default)]
 pub(in crate::raft) struct Known {
-    pub(super) status: IntegrityStatus,
+    pub(in crate::raft) status: IntegrityStatus,
     /// What each report says besides its digests.
     about: Report,
-    pub(super) points: VecDeque<Arc<Point>>,
+    pub(in crate::raft) points: VecDeque<Arc<Point>>,
     /// Whether a comparison runs.
-    pub(super) is_comparing: bool,
+    pub(in crate::raft) is_comparing: bool,
 }
 
 /// Shared between the thread that applies entries, the comparisons, and the requests.
@@ -67,7 +67,7 @@ pub(in crate::raft) struct Integrity {
     /// Read on each pull of a follower.
     is_readable: AtomicBool,
     /// Asks a leader for an entry at which all replicas take a digest.
-    pub(super) point_wanted: Notify,
+    pub(in crate::raft) point_wanted: Notify,
 }
 
 impl Default for Integrity {
@@ -119,17 +119,17 @@ impl Integrity {
         });
     }
 
-    pub(super) fn set_comparing(&self, is_comparing: bool) {
+    pub(in crate::raft) fn set_comparing(&self, is_comparing: bool) {
         self.change(|known| known.is_comparing = is_comparing);
     }
 
     /// Ends the doubt without a comparison: the leader's release provides none.
-    pub(super) fn end_doubt(&self) {
+    pub(in crate::raft) fn end_doubt(&self) {
         self.change(|known| known.about.is_in_doubt = false);
     }
 
     /// Notes that the state passed the comparison at `point`. That says nothing about a state that was replaced or doubted since.
-    pub(super) fn pass(&self, point: &Arc<Point>, report: &Report, is_confirmed: bool, now_ms: i64) {
+    pub(in crate::raft) fn pass(&self, point: &Arc<Point>, report: &Report, is_confirmed: bool, now_ms: i64) {
         self.change(|known| {
             if known.has(point) && known.about.misfit == report.misfit {
                 known.about.is_in_doubt = false;
@@ -144,12 +144,12 @@ impl Integrity {
     }
 
     /// Whether the state at `point` is the one that this replica has continued from.
-    pub(super) fn has(&self, point: &Arc<Point>) -> bool {
+    pub(in crate::raft) fn has(&self, point: &Arc<Point>) -> bool {
         self.known.borrow().has(point)
     }
 
     /// Notes that another replica's state serves in place of this one's.
-    pub(super) fn dispute(&self) {
+    pub(in crate::raft) fn dispute(&self) {
         self.change(|known| {
             if known.status.standing != Standing::Diverged {
                 known.status.standing = Standing::Disputed;

@@ -11,24 +11,24 @@ use crate::state::{Digest, TableId};
 
 /// A replica's state at one index.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Report {
-    pub(super) queues: Digest,
+pub(in crate::raft) struct Report {
+    pub(in crate::raft) queues: Digest,
     /// By the tables' numbers, without the empty ones.
-    pub(super) tables: BTreeMap<u8, Digest>,
+    pub(in crate::raft) tables: BTreeMap<u8, Digest>,
     /// The last entry since the replica's start that did not fit its state.
-    pub(super) misfit: Option<u64>,
+    pub(in crate::raft) misfit: Option<u64>,
     /// Whether no comparison has followed that entry yet.
-    pub(super) is_in_doubt: bool,
+    pub(in crate::raft) is_in_doubt: bool,
     /// Whether the replica has agreed with others since its state was loaded.
-    pub(super) has_agreed: bool,
+    pub(in crate::raft) has_agreed: bool,
     /// Whether its release ranks by that first. 0.3.0 ranks by size first, and does not send this field.
     #[serde(default)]
-    pub(super) ranks_by_agreement: bool,
+    pub(in crate::raft) ranks_by_agreement: bool,
 }
 
 impl Report {
     /// All digests in one number.
-    pub(super) fn hash(&self) -> u64 {
+    pub(in crate::raft) fn hash(&self) -> u64 {
         (self.queues + self.tables.values().copied().sum()).hash
     }
 
@@ -69,7 +69,7 @@ impl Report {
 
 /// What a voter says about an index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(in crate::raft) enum Answer {
     Report(Report),
     /// It has not applied the entry yet, or cannot be reached.
     NotYet,
@@ -81,7 +81,7 @@ pub(super) enum Answer {
 
 /// The outcome of a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(in crate::raft) enum Verdict {
     Agrees,
     /// A majority runs, and no other replica of it has a digest with a higher rank.
     Unopposed,
@@ -99,7 +99,7 @@ pub(super) enum Verdict {
 
 /// How far the asking has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Waited {
+pub(in crate::raft) enum Waited {
     /// Some voters are still being asked.
     ForSome,
     /// Each was asked once.
@@ -109,7 +109,7 @@ pub(super) enum Waited {
 }
 
 /// Judges the report of `node` in a group of `voters`; `None` while the answers allow no verdict.
-pub(super) fn judge(
+pub(in crate::raft) fn judge(
     (node, own): (u64, &Report),
     answers: &[(u64, Answer)],
     voters: usize,
@@ -157,7 +157,7 @@ pub(super) fn judge(
 }
 
 /// Judges the report of a standby, which counts in no majority.
-pub(super) fn judge_standby(
+pub(in crate::raft) fn judge_standby(
     own: &Report,
     answers: &[(u64, Answer)],
     voters: usize,

@@ -11,7 +11,7 @@ use store::DiskPressure;
 use super::backfill::Backfill;
 use super::decision::{Report, Reports};
 use super::deletion::{delete, keep_spares};
-use super::log_start::LogStart;
+use crate::raft::log_start::LogStart;
 use crate::raft::questions::{Question, Reply};
 use crate::raft::replica::RaftReplica;
 use crate::{BrokerLog, GroupVersion, LogError, OperationError, change};

@@ -7,7 +7,5 @@ mod backfill;
 mod check;
 mod decision;
 mod deletion;
-mod log_start;
 
 pub(super) use check::{decide_on_request, delete_on_request, keep_checking, own_report};
-pub use log_start::LogStart;

@@ -2,14 +2,11 @@
 //!
 //! Always true: it never goes back. The table is empty until the group has deleted something at version 5.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use disk::{Bug, planted};
 use runtime::watch;
 
-use crate::raft::replica::RaftReplica;
 use crate::state::{Change, Effect, StateError, Table, TableId, decode, encode};
 
 const TABLE: TableId = TableId::LogStart;
@@ -22,9 +19,9 @@ pub struct LogStart {
     /// replica lags.
     known: AtomicU64,
     /// Below version 5 a restart forgets the start. What a majority lacks and cannot fetch counts as deleted there.
-    pub(in crate::raft) presumed: Arc<AtomicU64>,
+    pub(super) presumed: Arc<AtomicU64>,
     /// Notified when one of them has changed, or a snapshot has replaced the log.
-    pub(in crate::raft) changed: watch::Sender<()>,
+    pub(super) changed: watch::Sender<()>,
 }
 
 impl Default for LogStart {
@@ -41,7 +38,7 @@ impl LogStart {
     }
 
     /// The change that records what a majority has decided before the log could.
-    pub(in crate::raft) fn unrecorded(&self) -> Option<Change> {
+    pub(super) fn unrecorded(&self) -> Option<Change> {
         Some(self.get()).filter(|position| *position > self.recorded()).map(Self::record)
     }
 
@@ -96,19 +93,5 @@ impl Table for LogStart {
         self.known.fetch_max(position, Ordering::AcqRel);
         self.notify();
         Ok(())
-    }
-}
-
-impl RaftReplica {
-    /// The part of the log that this replica has applied and still holds.
-    pub(super) fn held(&self) -> Range<u64> {
-        let (start, applied) = (self.segments.start(), self.log.applied().1);
-        if start < self.segments.end() { start..applied.max(start) } else { applied..applied }
-    }
-
-    /// How many bytes at the start of the group's log this replica lacks. With any, it is incomplete.
-    pub fn missing_bytes(&self) -> u64 {
-        let start = self.log_start.get().max(self.log_start.presumed.load(Ordering::Acquire));
-        if planted(Bug::IncompleteServes) { 0 } else { self.held().start.saturating_sub(start) }
     }
 }

@@ -8,9 +8,9 @@ use raft_log::{Answering, AskError, RaftLog};
 use runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
-use super::standing::{Known, Standing};
-use super::verdict::Answer;
 use crate::raft::apply::Applier;
+use crate::raft::integrity::standing::{Known, Standing};
+use crate::raft::integrity::verdict::Answer;
 use crate::state::encode;
 
 /// The version of what digests cover. Replicas with different ones do not compare.

@@ -12,11 +12,11 @@ use futures_util::stream::FuturesUnordered;
 use raft_log::AskError;
 
 use super::answer::{Answers, ask_digest, ask_point};
-use super::point::Point;
 use super::rebuild::{keep_handing_over, rebuild};
-use super::standing::{Known, Standing};
-use super::verdict::{Answer, Report, Verdict, Waited, judge, judge_standby};
 use crate::change;
+use crate::raft::integrity::point::Point;
+use crate::raft::integrity::standing::{Known, Standing};
+use crate::raft::integrity::verdict::{Answer, Report, Verdict, Waited, judge, judge_standby};
 use crate::raft::replica::RaftReplica;
 
 /// The time between two comparisons.

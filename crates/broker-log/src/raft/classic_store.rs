@@ -1,0 +1,83 @@
+//! A classic store as the beginning of a group's log.
+
+use std::sync::Arc;
+
+use config::Config;
+use disk::{Bug, Disk, planted};
+use store::{Hooks, MessageStore, StoreError};
+
+use super::replica::DIRECTORY;
+use super::state_file::StateFile;
+use crate::local::{StateFiles, recovery_of};
+use crate::state::{Extent, Tables};
+use crate::{LogOwner, OperationError, Recovery, StoreOrigin, store_config};
+
+/// Turns a classic store into a replica's in place: recovers it once more as a classic one, and saves its tables where a replica
+/// expects its own. Returns the end of the store. Each start repeats this until a group has adopted the store, because it may have
+/// been used as a classic one again in between.
+pub(super) fn inherit(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    hooks: &Hooks,
+    tables: &Arc<Tables>,
+    owner: &dyn LogOwner,
+) -> Result<u64, OperationError> {
+    if !disk.exists(&config.commit_log_dir()) {
+        return Ok(0);
+    }
+    let classic = MessageStore::open(store_config::store_config(config), Arc::clone(disk), hooks.clone());
+    let classic = classic.map_err(|error| match error {
+        StoreError::GroupLog { position } => OperationError::Raft(format!(
+            "the commit log is that of a replica (found at {position}), and {} is lost, which belongs to it: put it back, or empty \
+             this store, so that the replica copies the log of the others",
+            config.root_dir().join(DIRECTORY).display()
+        )),
+        error => error.into(),
+    })?;
+    let end = classic.commit_log_max();
+    if end > 0 {
+        StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
+        owner.store_opened(&classic, StoreOrigin::Classic)?;
+        // The group knows nothing of a gap that a queue has yet to leave.
+        let recovery = match (recovery_of(&**disk, &config.root_dir()), classic.settle_gaps()?) {
+            (Recovery::Restart | Recovery::Import, true) => Recovery::Copy,
+            (recovery, _) => recovery,
+        };
+        let changes = owner.reconcile(&classic, recovery);
+        tables.apply(&changes).map_err(|error| OperationError::Raft(error.to_string()))?;
+    }
+    classic.close()?;
+    if end > 0 && !planted(Bug::ClassicTablesUnsaved) {
+        keep_classic_tables(config, disk, tables, end)?;
+        tracing::info!(end, "converting a classic store to a replica");
+    }
+    Ok(end)
+}
+
+/// The replicas of a new group must begin equal, so none fills its tables from its own files.
+pub(super) fn warn_of_copied_tables(config: &Config, disk: &dyn Disk) {
+    for file in ["topics.json", "subscriptionGroup.json"] {
+        let path = config.root_dir().join("config").join(file);
+        if disk.exists(&path) {
+            tracing::warn!(
+                "{} is ignored, unless this replica becomes the first leader of a new group. To begin a group with it, copy it to \
+                 every replica",
+                path.display()
+            );
+        }
+    }
+}
+
+pub(super) fn keep_classic_tables(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    tables: &Tables,
+    position: u64,
+) -> Result<(), OperationError> {
+    let put_tables = |out: &mut Vec<u8>| {
+        out.extend(tables.snapshot());
+        Ok(Extent::Whole)
+    };
+    let saved = StateFile::new(Arc::clone(disk), config).save(None, position, put_tables);
+    saved.map_err(|error| OperationError::Raft(error.to_string()))
+}

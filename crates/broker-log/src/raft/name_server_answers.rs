@@ -1,0 +1,50 @@
+//! What each name server has last said of this replica's broker name. `name_servers` draws the conclusions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use raft_rules::{KnownGroup, Witness};
+use tokio::sync::Notify;
+
+/// The answers of the name servers.
+#[derive(Debug)]
+pub(super) struct NameServers {
+    pub(super) heard: Mutex<Heard>,
+    /// Notified when an answer has changed.
+    pub(super) changed: Notify,
+}
+
+#[derive(Debug)]
+pub(super) struct Heard {
+    /// Those that have not been asked since the start.
+    pub(super) awaited: BTreeSet<String>,
+    pub(super) known: BTreeMap<String, KnownGroup>,
+    /// What each has last said of a group that an operator has given up.
+    pub(super) forgotten: BTreeMap<String, KnownGroup>,
+    /// What the log was last told.
+    pub(super) witness: Witness,
+    /// Since when a name server keeps this replica from serving or voting.
+    pub(super) refused_since: Option<Instant>,
+    /// That refusal in words, once it has lasted.
+    pub(super) needs: Option<String>,
+}
+
+/// What the log begins with, for these name servers.
+pub(super) fn first_witness(addresses: &[String]) -> Witness {
+    if addresses.is_empty() { Witness::Nothing } else { Witness::Awaited }
+}
+
+impl NameServers {
+    pub(super) fn new(addresses: Vec<String>) -> Self {
+        let (witness, awaited) = (first_witness(&addresses), addresses.into_iter().collect());
+        let (known, forgotten) = Default::default();
+        let heard = Heard { awaited, known, forgotten, witness, refused_since: None, needs: None };
+        Self { heard: Mutex::new(heard), changed: Notify::new() }
+    }
+
+    /// What an operator has to do about a refusal.
+    pub(super) fn needs(&self) -> Option<String> {
+        self.heard.lock().needs.clone()
+    }
+}
