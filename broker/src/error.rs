@@ -16,7 +16,7 @@ use timer::TimerError;
 pub use self::reasons::{RecallReason, RedeliveryReason, TimerReason};
 use crate::config::SendLimit;
 use crate::config::queue_mapping::MappingError;
-use crate::log::{ForeignStore, LogError, OperationError};
+use crate::log::{ForeignStore, LogError, OperationError, ReplicaError};
 
 /// Why a request was refused, or why the broker cannot start.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -250,7 +250,7 @@ pub enum BrokerError {
 
     // Raft mode
     #[error("raft: {0}")]
-    Raft(String),
+    Raft(ReplicaError),
     #[error("this replica {what}")]
     NotReady { what: &'static str },
     #[error("the group does not know the store of replica {node}")]
@@ -275,7 +275,7 @@ impl From<OperationError> for BrokerError {
             OperationError::Bind { address, source } => Self::Bind { address, source },
             OperationError::Threads { what, source } => Self::Threads { what, source },
             OperationError::ForeignStore(error) => Self::ForeignStore(error),
-            OperationError::Raft(what) => Self::Raft(what),
+            OperationError::Raft(error) => Self::Raft(error),
         }
     }
 }

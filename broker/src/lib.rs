@@ -53,7 +53,7 @@ use broker_log as log;
 use broker_log::{state, store_config};
 
 pub use broker::{Broker, Start, run};
-pub use broker_log::{ForeignStore, LogError};
+pub use broker_log::{ForeignStore, LogError, ReplicaError};
 pub use command::run_command;
 pub use config::Config;
 pub use error::{BrokerError, RecallReason, RedeliveryReason, TimerReason};

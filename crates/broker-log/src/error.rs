@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use disk::DiskError;
 use protocol::MessageError;
-use raft_log::GroupError;
+use raft_log::{GroupError, SinkError};
 use store::StoreError;
 
 use super::foreign_store::ForeignStore;
@@ -125,7 +125,125 @@ pub enum OperationError {
     #[error(transparent)]
     ForeignStore(#[from] ForeignStore),
     #[error("raft: {0}")]
-    Raft(String),
+    Raft(#[from] ReplicaError),
+}
+
+/// The failures that only a replica of a Raft group has.
+#[derive(Debug, Clone, thiserror::Error)]
+#[expect(missing_docs, reason = "the texts say it, and the fields are the numbers in them")]
+pub enum ReplicaError {
+    #[error(transparent)]
+    Log(Arc<raft_log::LogError>),
+    #[error(transparent)]
+    Group(Arc<GroupError>),
+    /// The tables or queues that are derived from the log could not be loaded, changed or saved.
+    #[error(transparent)]
+    State(Arc<dyn std::error::Error + Send + Sync>),
+
+    // the configuration
+    #[error("this broker is not a replica of a Raft group: enableDLegerCommitLog is false")]
+    NotAReplica,
+    #[error("dLegerPeers is {value}; expected {allowed}")]
+    Peers { value: String, allowed: String },
+    #[error("{id} is not among dLegerPeers")]
+    NotAPeer { id: String },
+    #[error("dLegerSelfId {id} has no number")]
+    IdWithoutNumber { id: String },
+    #[error("{address} has no port")]
+    NoPort { address: String },
+    #[error(
+        "cannot listen on {address}: {source}. It is the port of {id} in dLegerPeers: does another replica on this machine have \
+         dLegerSelfId={id}, too?"
+    )]
+    PortInUse { address: SocketAddr, id: String, source: Arc<std::io::Error> },
+    #[error(
+        "dLegerSelfId={own} is wrong in the file of this replica: the address of {other} in dLegerPeers leads to this replica: write \
+         dLegerSelfId={other}, or correct dLegerPeers"
+    )]
+    AtOtherAddress { own: String, other: String },
+    #[error(
+        "dLegerSelfId={own} is wrong in the file of this replica: the address of {own} in dLegerPeers leads to another replica with \
+         the same id: write the id whose address is this machine's, or correct dLegerPeers"
+    )]
+    IdTaken { own: String },
+    #[error(
+        "the largest entry does not fit into a segment: mappedFileSizeCommitLog is {bytes}, and a Raft group needs at least \
+         {least}. A store with such files can run as a classic master"
+    )]
+    SegmentTooSmall { bytes: u64, least: u64 },
+    #[error(
+        "the commit log is that of a replica (found at {position}), and {} is lost, which belongs to it: put it back, or empty \
+         this store, so that the replica copies the log of the others",
+        path.display()
+    )]
+    RaftFilesLost { path: PathBuf, position: u64 },
+
+    // versions and members
+    #[error(
+        "raftGroupVersionMax is {held}, but the group has version {version} already, and this setting does not lower it: remove \
+         raftGroupVersionMax from the configuration"
+    )]
+    HoldTooLate { held: GroupVersion, version: GroupVersion },
+    #[error(
+        "the group stays at version {stays}: every member must answer. Start or remove the one that does not: {source}"
+    )]
+    UpgradeUnanswered { stays: GroupVersion, source: Arc<GroupError> },
+    #[error("the group stays at version {stays}: {}", too_old(*node, *version, GroupVersion::LATEST))]
+    UpgradeUnreadable { stays: GroupVersion, node: u64, version: GroupVersion },
+    #[error(
+        "n{node} is a standby and has not caught up yet: it copies the log, {}. mqadmin raftStatus shows its progress",
+        progress(*left_bytes, *log_bytes)
+    )]
+    StandbyCopies { node: u64, left_bytes: Option<u64>, log_bytes: u64 },
+    #[error(
+        "n{node} is a member and has no vote yet: it copies the log, {}. It votes when it has caught up; mqadmin raftStatus shows \
+         its progress",
+        progress(*left_bytes, *log_bytes)
+    )]
+    LearnerCopies { node: u64, left_bytes: Option<u64>, log_bytes: u64 },
+
+    // retention
+    #[error("only a majority deletes, and {answering} of {voters} voters answer: start the others")]
+    NoMajorityToDelete { answering: usize, voters: usize },
+    #[error(
+        "this replica lacks {bytes} bytes of its group's log, and its disk has no room for them below its limits: free space, or \
+         grow the disk"
+    )]
+    NoSpaceToBackfill { bytes: u64 },
+    #[error(
+        "this replica lacks the log from {from} to {to}, and no member that answers has all of it: it serves nothing. Start the \
+         other members, or put the files back. To give those messages up, run mqbroker --beginNewGroup"
+    )]
+    NoMemberToBackfill { from: u64, to: u64 },
+}
+
+impl ReplicaError {
+    pub(crate) fn of_state(error: impl Into<SinkError>) -> Self {
+        Self::State(Arc::from(error.into()))
+    }
+}
+
+pub(crate) fn too_old(node: u64, version: GroupVersion, needed: GroupVersion) -> String {
+    format!(
+        "n{node} reads group versions up to {version}, not {needed}: upgrade it, or remove raftGroupVersionMax from its \
+         configuration and restart it"
+    )
+}
+
+fn progress(left_bytes: Option<u64>, log_bytes: u64) -> String {
+    left_bytes.map_or_else(|| format!("{log_bytes} bytes in all"), |left| format!("{left} bytes are left"))
+}
+
+impl From<raft_log::LogError> for OperationError {
+    fn from(error: raft_log::LogError) -> Self {
+        ReplicaError::Log(Arc::new(error)).into()
+    }
+}
+
+impl From<DiskError> for OperationError {
+    fn from(error: DiskError) -> Self {
+        Self::Disk(Arc::new(error))
+    }
 }
 
 impl From<HalfStore> for OperationError {
@@ -138,7 +256,7 @@ impl From<GroupError> for OperationError {
     fn from(error: GroupError) -> Self {
         match error {
             GroupError::NotLeader { .. } => Self::Log(LogError::NotLeader { leader: None }),
-            other => Self::Raft(other.to_string()),
+            other => ReplicaError::Group(Arc::new(other)).into(),
         }
     }
 }

@@ -87,7 +87,7 @@ pub(super) fn check(config: &Config, disk: &dyn Disk) -> Result<(), OperationErr
     if disk.exists(&raft.join(BACKUP_MARK)) {
         return Err(ForeignStore::Backup { path: raft.join(BACKUP_MARK) }.into());
     }
-    let label = LogLabel::read(disk, &raft).map_err(|error| OperationError::Raft(error.to_string()))?;
+    let label = LogLabel::read(disk, &raft)?;
     if let Some(label) = &label {
         return if config.raft.enabled { check_replica(config, raft, label) } else { Ok(()) };
     }

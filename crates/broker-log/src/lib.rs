@@ -22,7 +22,7 @@ pub use broker_log::{
     Append, Appended, BrokerLog, FENCED_WITHIN, MissingOffset, OnAppended, OnApplied, Registration, change,
     delete_with_notes, fence, on_appended, on_appended_or_late, outcome_of, stamp_now,
 };
-pub use error::{LogError, OperationError};
+pub use error::{LogError, OperationError, ReplicaError};
 pub use foreign_store::{ForeignStore, has_our_mark};
 pub use group_version::GroupVersion;
 pub use half_store::{ACCEPT_LOG_MARK, HalfStore};

@@ -10,7 +10,7 @@ use super::replica::DIRECTORY;
 use super::state_file::StateFile;
 use crate::local::{StateFiles, recovery_of};
 use crate::state::{Extent, Tables};
-use crate::{LogOwner, OperationError, Recovery, StoreOrigin, store_config};
+use crate::{LogOwner, OperationError, Recovery, ReplicaError, StoreOrigin, store_config};
 
 /// Turns a classic store into a replica's in place: recovers it once more as a classic one, and saves its tables where a replica
 /// expects its own. Returns the end of the store. Each start repeats this until a group has adopted the store, because it may have
@@ -27,12 +27,10 @@ pub(super) fn inherit(
     }
     let classic = MessageStore::open(store_config::store_config(config), Arc::clone(disk), hooks.clone());
     let classic = classic.map_err(|error| match error {
-        StoreError::GroupLog { position } => OperationError::Raft(format!(
-            "the commit log is that of a replica (found at {position}), and {} is lost, which belongs to it: put it back, or empty \
-             this store, so that the replica copies the log of the others",
-            config.root_dir().join(DIRECTORY).display()
-        )),
-        error => error.into(),
+        StoreError::GroupLog { position } => {
+            ReplicaError::RaftFilesLost { path: config.root_dir().join(DIRECTORY), position }.into()
+        }
+        error => OperationError::from(error),
     })?;
     let end = classic.commit_log_max();
     if end > 0 {
@@ -44,7 +42,7 @@ pub(super) fn inherit(
             (recovery, _) => recovery,
         };
         let changes = owner.reconcile(&classic, recovery);
-        tables.apply(&changes).map_err(|error| OperationError::Raft(error.to_string()))?;
+        tables.apply(&changes).map_err(ReplicaError::of_state)?;
     }
     classic.close()?;
     if end > 0 && !planted(Bug::ClassicTablesUnsaved) {
@@ -79,5 +77,5 @@ pub(super) fn keep_classic_tables(
         Ok(Extent::Whole)
     };
     let saved = StateFile::new(Arc::clone(disk), config).save(None, position, put_tables);
-    saved.map_err(|error| OperationError::Raft(error.to_string()))
+    Ok(saved.map_err(ReplicaError::of_state)?)
 }

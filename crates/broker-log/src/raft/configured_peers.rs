@@ -12,7 +12,7 @@ use config::number_of;
 use raft_log::{Answerer, GroupError, Role, Status};
 
 use super::replica::RaftReplica;
-use crate::OperationError;
+use crate::{OperationError, ReplicaError};
 
 /// How long a replica without a group waits to hear from a leader before it reports that it is no member.
 const LEADER_WITHIN: Duration = Duration::from_secs(3);
@@ -43,26 +43,16 @@ impl RaftReplica {
 
     /// Checks that its own address leads to this replica, and no other address does.
     fn check_id(&self, answers: &BTreeMap<u64, Answerer>) -> Result<(), OperationError> {
-        let (own, address) =
-            (self.peer(self.number), |peer: &str| format!("the address of {peer} in dLegerPeers"));
+        let own = self.peer(self.number);
         let there =
             answers.iter().find(|(node, answer)| **node != self.number && **answer == Answerer::Itself);
-        let wrong = if let Some((node, _)) = there {
-            let other = self.peer(*node);
-            format!(
-                "{} leads to this replica: write dLegerSelfId={other}, or correct dLegerPeers",
-                address(&other)
-            )
+        if let Some((node, _)) = there {
+            Err(ReplicaError::AtOtherAddress { own, other: self.peer(*node) }.into())
         } else if matches!(answers.get(&self.number), Some(Answerer::New | Answerer::Taken)) {
-            format!(
-                "{} leads to another replica with the same id: write the id whose address is this machine's, or correct \
-                 dLegerPeers",
-                address(&own)
-            )
+            Err(ReplicaError::IdTaken { own }.into())
         } else {
-            return Ok(());
-        };
-        Err(OperationError::Raft(format!("dLegerSelfId={own} is wrong in the file of this replica: {wrong}")))
+            Ok(())
+        }
     }
 
     /// The id of a peer as the file spells it.

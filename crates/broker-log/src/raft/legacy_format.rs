@@ -15,7 +15,7 @@ use super::start_log::LogParts;
 use super::state_file::StateFile;
 use crate::state::{Change, CopiedTables, Stamp, StateError, Tables, encode_changes};
 use crate::store_config;
-use crate::{LogOwner, OperationError, StoreOrigin};
+use crate::{LogOwner, OperationError, ReplicaError, StoreOrigin};
 
 /// One command of the first format, as its reader understands it.
 #[derive(Debug, Clone, PartialEq)]
@@ -91,10 +91,9 @@ impl Translate for Translation<'_> {
 
 /// Converts the files of a log in the first format to today's, if this is one. Its entries then are the beginning of a log.
 pub(super) fn bring_up_to_date(parts: &LogParts<'_>, state: &dyn LegacyState) -> Result<(), OperationError> {
-    let failed = |error: raft_log::LogError| OperationError::Raft(error.to_string());
     let (config, disk, segments) = (parts.config, parts.disk, parts.segments);
     let log = LegacyLog::open(&parts.log_config(), &config.raft.group, disk, segments);
-    let Some(log) = log.map_err(failed)? else { return Ok(()) };
+    let Some(log) = log? else { return Ok(()) };
     // The next write to the store returns the error too, and then the command fails.
     let fatal = |error: &store::StoreError| tracing::error!(%error, "the store failed");
     let hooks = Hooks::new(Arc::new(NoListener), Arc::new(fatal), parts.runtime.clone());
@@ -110,12 +109,11 @@ pub(super) fn bring_up_to_date(parts: &LogParts<'_>, state: &dyn LegacyState) ->
     let tables = Arc::new(state.tables());
     let applier =
         Applier::open(Arc::clone(&store), Arc::clone(segments), tables, file, Arc::new(NoOwner), None);
-    let applier = applier.map_err(|error| OperationError::Raft(error.to_string()))?;
+    let applier = applier.map_err(ReplicaError::of_state)?;
     let mut sink = Sink::new(Arc::clone(&applier));
-    log.replay(&mut sink, &Translation(state)).map_err(failed)?;
-    let sunk = |error: SinkError| OperationError::Raft(error.to_string());
-    applier.save_whole().map_err(sunk)?;
-    let state = sink.system_state().and_then(|encode| encode()).map_err(sunk)?;
+    log.replay(&mut sink, &Translation(state))?;
+    applier.save_whole().map_err(ReplicaError::of_state)?;
+    let state = sink.system_state().and_then(|encode| encode()).map_err(ReplicaError::of_state)?;
     store.close()?;
-    log.replace_files(state).map_err(failed)
+    Ok(log.replace_files(state)?)
 }

@@ -13,7 +13,7 @@ use super::replica::RaftReplica;
 use super::replica_addresses::{GroupFact, UNDECIDED};
 use super::version_table::version_max;
 use crate::state::Change;
-use crate::{BrokerLog, GroupVersion, Leadership, LogError, OperationError, change};
+use crate::{BrokerLog, GroupVersion, Leadership, LogError, OperationError, ReplicaError, change};
 
 /// How long a leadership transfer may take; it usually takes about ten milliseconds.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
@@ -188,19 +188,12 @@ impl RaftReplica {
         let Some(peer) = status.peers.iter().find(|peer| peer.node == number) else {
             return Err(GroupError::TimedOut.into());
         };
-        let copied = match peer.matched.map(|index| self.log.bytes_behind(index)) {
-            Some(left) => format!("{left} bytes are left"),
-            None => format!("{} bytes in all", status.last_position - status.first_position),
-        };
+        let left_bytes = peer.matched.map(|index| self.log.bytes_behind(index));
+        let log_bytes = status.last_position.saturating_sub(status.first_position);
         if peer.is_standby {
-            return Err(OperationError::Raft(format!(
-                "n{number} is a standby and has not caught up yet: it copies the log, {copied}. mqadmin raftStatus shows its progress"
-            )));
+            return Err(ReplicaError::StandbyCopies { node: number, left_bytes, log_bytes }.into());
         }
-        Err(OperationError::Raft(format!(
-            "n{number} is a member and has no vote yet: it copies the log, {copied}. It votes when it has caught up; mqadmin \
-             raftStatus shows its progress"
-        )))
+        Err(ReplicaError::LearnerCopies { node: number, left_bytes, log_bytes }.into())
     }
 
     /// Removes a member, whether it has a vote or not.

@@ -16,7 +16,7 @@ use super::legacy_format::{LegacyState, bring_up_to_date};
 use super::replica::DIRECTORY;
 use super::salvage::salvage;
 use super::start_log::{LogParts, open_segments};
-use crate::{OperationError, half_store};
+use crate::{OperationError, ReplicaError, half_store};
 
 /// The file in Raft's directory by which `mqadmin backup` marks a copy.
 pub(crate) const BACKUP_MARK: &str = "backup";
@@ -78,8 +78,7 @@ pub async fn begin_new_group(
 ) -> Result<Result<Recovered, TakeOverRefused>, OperationError> {
     let NewGroupParts { config, disk, runtime, network, legacy_format, known_generation } = parts;
     if !config.raft.enabled {
-        let text = "this broker is not a replica of a Raft group: enableDLegerCommitLog is false";
-        return Err(OperationError::Raft(text.to_owned()));
+        return Err(ReplicaError::NotAReplica.into());
     }
     if let Some(half) = half_store::find(config, disk, &config.root_dir().join(DIRECTORY))? {
         return Err(half.into());
@@ -114,12 +113,10 @@ pub async fn begin_new_group(
     drop(held);
     bring_up_to_date(&parts, legacy_format)?;
     let _held = lock()?;
-    let of_log = |error: raft_log::LogError| OperationError::Raft(error.to_string());
     let mark = parts.directory.join(BACKUP_MARK);
     let is_backup = disk.exists(&mark);
     let log_config = parts.repair_config();
-    let survey =
-        raft_log::survey(&log_config, disk, &segments, is_backup, known_generation).await.map_err(of_log)?;
+    let survey = raft_log::survey(&log_config, disk, &segments, is_backup, known_generation).await?;
     let rescue_mark = parts.directory.join(RESCUE_MARK);
     let refused = match asking {
         Asking::First => survey.may_take_over().err(),
@@ -143,7 +140,7 @@ pub async fn begin_new_group(
     if is_rescue {
         disk::replace_file(&**disk, &rescue_mark, b"").map_err(failed)?;
     }
-    let begun = raft_log::begin_new_group(&parts.log_config(), disk, &segments, new).map_err(of_log)?;
+    let begun = raft_log::begin_new_group(&parts.log_config(), disk, &segments, new)?;
     if is_backup {
         let removed = disk.remove(&mark).and_then(|()| disk.sync_dir(&parts.directory));
         removed.map_err(|error| failed(DiskError::io("remove", &mark, error)))?;

@@ -252,7 +252,7 @@ impl BrokerLog for RaftReplica {
             if let Err(error) = self.applier.save_whole() {
                 tracing::warn!(%error, "failed to save the tables; they can be rebuilt from the log");
             }
-            stopped.map_err(|error| OperationError::Raft(error.to_string()))?;
+            stopped?;
             let closed = self.store.close();
             if is_released {
                 self.reserve.refill(0);

@@ -22,24 +22,22 @@ pub(super) fn salvage(
     survivor: Option<u64>,
     report: Option<&mut dyn FnMut(&str)>,
 ) -> Result<Result<(), TakeOverRefused>, OperationError> {
-    let failed = |error: LogError| OperationError::Raft(error.to_string());
-    let of_disk = |error| OperationError::Disk(Arc::new(error));
     let config = parts.repair_config();
-    if let Some((position, _)) = raft_log::damage(&config, parts.disk, parts.segments).map_err(failed)? {
+    if let Some((position, _)) = raft_log::damage(&config, parts.disk, parts.segments)? {
         parts.complete_deletion(&config, position);
     }
-    let Some(salvage) = Salvage::plan(&config, parts.disk, parts.segments).map_err(failed)? else {
+    let Some(salvage) = Salvage::plan(&config, parts.disk, parts.segments)? else {
         return Ok(Ok(()));
     };
     let lost = salvage.lost();
     if let Some(first) = lost.first() {
         let position = first.positions.start;
         if let Some(node) = survivor {
-            salvage.leave_to_repair().map_err(failed)?;
+            salvage.leave_to_repair()?;
             return Ok(Err(TakeOverRefused::Damaged { node, position }));
         }
         let Some(report) = report else {
-            return Err(failed(LogError::LastCopy { position }));
+            return Err(LogError::LastCopy { position }.into());
         };
         for Lost { positions, indexes } in &lost {
             let entries = match indexes {
@@ -51,17 +49,17 @@ pub(super) fn salvage(
                 "Lost: {entries}, from {} to {} in the commit log",
                 positions.start, positions.end
             ));
-            if list_messages(parts.segments, positions, report).map_err(of_disk)? == 0 {
+            if list_messages(parts.segments, positions, report)? == 0 {
                 report(
                     "  no message is readable there. It may have held messages, or changes of topics, groups or offsets",
                 );
             }
         }
-        if !salvage.needs_saved_state().map_err(failed)? {
-            StateFile::new(Arc::clone(parts.disk), parts.config).remove().map_err(of_disk)?;
+        if !salvage.needs_saved_state()? {
+            StateFile::new(Arc::clone(parts.disk), parts.config).remove()?;
         }
     }
-    salvage.apply().map(Ok).map_err(failed)
+    Ok(salvage.apply().map(Ok)?)
 }
 
 /// Reports the messages whose heads can still be read, and returns their number. The damage may be in what is reported.

@@ -1,5 +1,6 @@
 //! Starts a replica's log. If the disk returns other bytes than were written, the log is first repaired from its peers.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::name_server_answers::first_witness;
 use super::stamper::QueueStamper;
 use super::state_file::StateFile;
 use super::version_table::version_max;
-use crate::OperationError;
+use crate::{OperationError, ReplicaError};
 
 /// How often an opening is repeated after a repair that has fetched nothing, as for a classic store's record that no member has.
 const REPEATED_MAX: u32 = 64;
@@ -69,10 +70,7 @@ impl LogParts<'_> {
     /// end, and truncate its queues. Returns `None` if it was not damaged.
     pub(super) async fn repair_if_damaged(&self) -> Result<Option<Repaired>, OperationError> {
         let config = self.repair_config();
-        let damage = || {
-            raft_log::damage(&config, self.disk, self.segments)
-                .map_err(|error| OperationError::Raft(error.to_string()))
-        };
+        let damage = || raft_log::damage(&config, self.disk, self.segments);
         let mut found = damage()?;
         if found.is_some_and(|(position, _)| self.complete_deletion(&config, position)) {
             found = damage()?;
@@ -94,8 +92,7 @@ impl LogParts<'_> {
         let others = self.peers.iter().filter(|peer| peer.id != self.me.id);
         let others: Vec<(u64, String)> = others.filter_map(address).collect();
         let (disk, segments) = (Arc::clone(self.disk), Arc::clone(self.segments));
-        let repaired = repair_serving(&config, disk, segments, &others, Some(self.listen()?)).await;
-        let repaired = repaired.map_err(|error| OperationError::Raft(error.to_string()))?;
+        let repaired = repair_serving(&config, disk, segments, &others, Some(self.listen()?)).await?;
         disk::reached(disk::Rare::OfflineRepair);
         tracing::warn!(entries = repaired.entries, bytes = repaired.bytes, "the log is repaired");
         Ok(Some(repaired))
@@ -145,7 +142,7 @@ impl LogParts<'_> {
             ..self.log_config()
         };
         let recovered = RecoveredLog::open(config, Arc::clone(self.disk), Arc::clone(self.segments));
-        recovered.map_err(|error| OperationError::Raft(error.to_string()))
+        Ok(recovered?)
     }
 
     /// Starts the log for a store that was opened on it.
@@ -159,7 +156,7 @@ impl LogParts<'_> {
         let stamper = Box::new(QueueStamper::new(store, Arc::clone(clock)));
         let sink = Box::new(Sink::new(Arc::clone(applier)));
         let log = RaftLog::start_recovered(recovered, self.listen()?, stamper, sink).await;
-        log.map_err(|error| OperationError::Raft(error.to_string()))
+        Ok(log?)
     }
 
     pub(super) fn log_config(&self) -> RaftLogConfig {
@@ -192,27 +189,18 @@ impl LogParts<'_> {
         format!("{} of broker {}", self.config.raft.group, self.broker)
     }
 
-    /// The usual cause when another process has this replica's port.
-    fn namesake(&self, error: &std::io::Error) -> String {
-        if error.kind() != std::io::ErrorKind::AddrInUse {
-            return String::new();
-        }
-        let id = &self.me.id;
-        format!(
-            ". It is the port of {id} in dLegerPeers: does another replica on this machine have dLegerSelfId={id}, too?"
-        )
-    }
-
     /// Binds the Raft port. The configured address is how others reach this replica; it listens on the broker's bind address.
     fn listen(&self) -> Result<Listener, OperationError> {
         let bind = self.config.broker.bind_address.trim();
         let ip: IpAddr = bind.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         let port = self.me.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-        let port: u16 =
-            port.ok_or_else(|| OperationError::Raft(format!("{} has no port", self.me.address)))?;
+        let port: u16 = port.ok_or_else(|| ReplicaError::NoPort { address: self.me.address.clone() })?;
         let address = SocketAddr::new(ip, port);
-        self.network.bind(address).map_err(|error| {
-            OperationError::Raft(format!("cannot listen on {address}: {error}{}", self.namesake(&error)))
+        self.network.bind(address).map_err(Arc::new).map_err(|source| match source.kind() {
+            ErrorKind::AddrInUse => {
+                ReplicaError::PortInUse { address, id: self.me.id.clone(), source }.into()
+            }
+            _ => OperationError::Bind { address, source },
         })
     }
 }

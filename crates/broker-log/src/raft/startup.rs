@@ -20,7 +20,7 @@ use super::room_search::RoomSearch;
 use super::start_log::{LogParts, open_segments};
 use super::state_file::StateFile;
 use crate::local::{IMPORT_MARK, RESTORED_MARK, StateFiles, recovery_of};
-use crate::{Opening, OperationError, Recovery, StoreOrigin, store_config};
+use crate::{Opening, OperationError, Recovery, ReplicaError, StoreOrigin, store_config};
 
 impl RaftReplica {
     /// Opens the log, and the store on it.
@@ -45,11 +45,9 @@ impl RaftReplica {
         let (peers, me, number) = members(keys)?;
         let directory = config.root_dir().join(DIRECTORY);
         let segments = || open_segments(&config, disk, &directory);
-        let failed = |error: raft_log::LogError| OperationError::Raft(error.to_string());
         // The log records which group it belongs to; the existence of the directory proves nothing.
         let is_of_group = disk.exists(&directory)
-            && (planted(Bug::DirectoryMeansGroup)
-                || is_of_group(&directory, disk, &segments()?).map_err(failed)?);
+            && (planted(Bug::DirectoryMeansGroup) || is_of_group(&directory, disk, &segments()?)?);
         let prefix_end = if is_of_group { 0 } else { inherit(&config, disk, &hooks, &tables, &*owner)? };
         if !is_of_group && prefix_end == 0 {
             warn_of_copied_tables(&config, &**disk);
@@ -94,9 +92,9 @@ impl RaftReplica {
                 owner,
                 Some(&recovered),
             );
-            let applier = applier.map_err(|error| OperationError::Raft(error.to_string()))?;
+            let applier = applier.map_err(ReplicaError::of_state)?;
             let applied = applier.continues_behind().unwrap_or(0);
-            recovered.check_applied(applied).map_err(|error| OperationError::Raft(error.to_string()))?;
+            recovered.check_applied(applied)?;
             Ok((recovered, store, applier))
         };
         let (recovered, store, applier) = log_parts.open_repaired(open).await?;

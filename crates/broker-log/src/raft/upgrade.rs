@@ -15,8 +15,9 @@ use tokio::sync::mpsc;
 use super::replica::RaftReplica;
 use super::replica_addresses::{GroupFact, UNDECIDED};
 use super::version_table::{VersionTable, version_max};
+use crate::error::too_old;
 use crate::state::Change;
-use crate::{BrokerLog, GroupVersion, LogError, OperationError, change};
+use crate::{BrokerLog, GroupVersion, LogError, OperationError, ReplicaError, change};
 
 /// How often the leader of a new group asks again for the versions of members that have not answered.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -30,13 +31,12 @@ impl RaftReplica {
         if self.version.get() >= latest {
             return Ok(());
         }
-        let stays =
-            |why| OperationError::Raft(format!("the group stays at version {}: {why}", self.group_version()));
-        let (version, node) = self.lowest_version(BTreeMap::new()).await.map_err(|error| {
-            stays(format!("every member must answer. Start or remove the one that does not: {error}"))
-        })?;
+        let stays = self.group_version();
+        let lowest = self.lowest_version(BTreeMap::new()).await;
+        let (version, node) =
+            lowest.map_err(|error| ReplicaError::UpgradeUnanswered { stays, source: Arc::new(error) })?;
         if version < latest {
-            return Err(stays(too_old(node, version, latest)));
+            return Err(ReplicaError::UpgradeUnreadable { stays, node, version }.into());
         }
         Ok(self.set_version(latest, vec![VersionTable::raise(latest)]).await?)
     }
@@ -47,10 +47,7 @@ impl RaftReplica {
         if version <= held {
             return Ok(());
         }
-        Err(OperationError::Raft(format!(
-            "raftGroupVersionMax is {held}, but the group has version {version} already, and this setting does not lower it: remove \
-             raftGroupVersionMax from the configuration"
-        )))
+        Err(ReplicaError::HoldTooLate { held, version }.into())
     }
 
     /// Adds a member, unless it cannot read the log.
@@ -114,13 +111,6 @@ impl RaftReplica {
         }
         Ok(())
     }
-}
-
-fn too_old(node: u64, version: GroupVersion, needed: GroupVersion) -> String {
-    format!(
-        "n{node} reads group versions up to {version}, not {needed}: upgrade it, or remove raftGroupVersionMax from its \
-         configuration and restart it"
-    )
 }
 
 /// Runs until it is dropped. The group's first leader sends through `first_term` what keeps it from serving, and that is dropped after

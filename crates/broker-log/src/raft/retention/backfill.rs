@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use disk::{DiskError, StagedSegment};
 
-use crate::OperationError;
 use crate::raft::replica::RaftReplica;
+use crate::{OperationError, ReplicaError};
 
 /// The pause after a rebuild that failed, as it does until damage in the fetched segments is repaired.
 const FAILED_PAUSE: Duration = Duration::from_secs(2);
@@ -35,10 +35,7 @@ impl Backfill {
         };
         let bytes = missing(&self.0).end.saturating_sub(missing(&self.0).start);
         if bytes > room_bytes {
-            return Err(OperationError::Raft(format!(
-                "this replica lacks {bytes} bytes of its group's log, and its disk has no room for them below its limits: free space, or \
-                 grow the disk"
-            )));
+            return Err(ReplicaError::NoSpaceToBackfill { bytes }.into());
         }
         while !missing(&self.0).is_empty() {
             let (segments, start) = (Arc::clone(segments), missing(&self.0).end - size);
@@ -57,7 +54,7 @@ impl Backfill {
         let (applier, fetched) = (Arc::clone(&replica.applier), self.0.clone());
         let joined = replica.runtime.blocking(move || applier.prepend(&fetched)).await;
         replica.log_start.notify();
-        let own = joined.map_err(|error| OperationError::Raft(error.to_string()))?;
+        let own = joined.map_err(ReplicaError::of_state)?;
         self.0.clear();
         tracing::warn!(
             first_position,

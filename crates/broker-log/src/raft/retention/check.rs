@@ -14,7 +14,7 @@ use super::deletion::{delete, keep_spares};
 use crate::raft::log_start::LogStart;
 use crate::raft::questions::{Question, Reply};
 use crate::raft::replica::RaftReplica;
-use crate::{BrokerLog, GroupVersion, LogError, OperationError, change};
+use crate::{BrokerLog, GroupVersion, LogError, OperationError, ReplicaError, change};
 
 /// How long a member may take for its report, and the leader for a deletion that an operator waits for.
 const REPORTED_WITHIN: Duration = Duration::from_secs(1);
@@ -63,12 +63,11 @@ async fn check(replica: &RaftReplica, backfill: &mut Backfill) -> Result<(), Ope
     } else if reports.first_held() < reports.own.held.start {
         backfill.run(replica, reports.first_held(), pressure.room_bytes).await?;
     } else if reports.are_of_majority() {
-        return Err(OperationError::Raft(format!(
-            "this replica lacks the log from {} to {}, and no member that answers has all of it: it serves nothing. Start the \
-             other members, or put the files back. To give those messages up, run mqbroker --beginNewGroup",
-            replica.log_start.get(),
-            reports.own.held.start
-        )));
+        return Err(ReplicaError::NoMemberToBackfill {
+            from: replica.log_start.get(),
+            to: reports.own.held.start,
+        }
+        .into());
     }
     decided
 }
@@ -92,11 +91,11 @@ pub(in crate::raft) async fn delete_on_request(replica: &RaftReplica) -> Result<
 pub(in crate::raft) async fn decide_on_request(replica: &RaftReplica) -> Result<u64, OperationError> {
     let reports = collect(replica).await?;
     if !reports.are_of_majority() {
-        return Err(OperationError::Raft(format!(
-            "only a majority deletes, and {} of {} voters answer: start the others",
-            reports.of_voters.len(),
-            reports.voters
-        )));
+        return Err(ReplicaError::NoMajorityToDelete {
+            answering: reports.of_voters.len(),
+            voters: reports.voters,
+        }
+        .into());
     }
     decide(replica, &reports, true).await?;
     let start = replica.log_start.get();

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::OperationError;
 use crate::raft::replica::RaftReplica;
+use crate::{OperationError, ReplicaError};
 
 /// The reserve has space for so many copies of the tables: the saved tables, the snapshot, and their growth since the last snapshot.
 const RESERVED_SNAPSHOTS: u64 = 3;
@@ -50,7 +50,7 @@ async fn delete_before(replica: &RaftReplica, position: u64) -> Result<usize, Op
         }
     };
     let saved = replica.runtime.blocking(save).await;
-    let (position, expired_before) = saved.map_err(|error| OperationError::Raft(error.to_string()))?;
+    let (position, expired_before) = saved.map_err(ReplicaError::of_state)?;
     let dropped = replica.log.expire_before(position).await?;
     if !dropped.is_empty() {
         let early = dropped.iter().filter(|start| **start >= expired_before).count();
