@@ -11,8 +11,26 @@ use rustix::fs::FlockOperation::{self, NonBlockingLockExclusive, Unlock};
 use rustix::io::Errno;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
+/// A locked file.
+pub(crate) struct FileLock(File);
+
+impl FileLock {
+    /// `WouldBlock` when the file is locked already.
+    pub(crate) fn take(file: File) -> io::Result<Self> {
+        let held = Self(file);
+        lock(&held.0).map(|()| held)
+    }
+}
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process shares it between its fork and its exec.
+        drop(self.0.flock(Unlock));
+    }
+}
+
 /// The system calls, which a test replaces by those of other file systems.
-pub(crate) trait Lockable {
+trait Lockable {
     fn flock(&self, operation: FlockOperation) -> io::Result<()>;
     /// Returns whether the record lock was granted.
     fn try_record_lock(&self) -> io::Result<bool>;
@@ -20,8 +38,7 @@ pub(crate) trait Lockable {
     fn reports_conflict(&self) -> bool;
 }
 
-/// Locks the file until it is closed; `WouldBlock` when it is locked already.
-pub(crate) fn lock(file: &impl Lockable) -> io::Result<()> {
+fn lock(file: &impl Lockable) -> io::Result<()> {
     file.flock(NonBlockingLockExclusive)?;
     if file.try_record_lock()? {
         return Ok(());

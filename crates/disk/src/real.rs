@@ -16,7 +16,7 @@ use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
 use rustix::io::Errno;
 
 use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space};
-use crate::file_lock;
+use crate::file_lock::FileLock;
 use crate::mapped;
 use crate::planted::{Bug, planted};
 use crate::populated::Populated;
@@ -183,8 +183,7 @@ impl Disk for RealDisk {
 
     fn lock(&self, path: &Path) -> io::Result<DiskLock> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        file_lock::lock(&file)?;
-        Ok(DiskLock::holding(file))
+        FileLock::take(file).map(DiskLock::holding)
     }
 }
 
