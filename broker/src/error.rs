@@ -11,12 +11,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use store::StoreError;
+use store_dir::ForeignStore;
 use timer::TimerError;
 
 pub use self::reasons::{RecallReason, RedeliveryReason, TimerReason};
 use crate::config::SendLimit;
 use crate::config::queue_mapping::MappingError;
-use crate::log::{ForeignStore, LogError, OperationError, ReplicaError};
+use crate::log::{LogError, OperationError, ReplicaError};
 
 /// Why a request was refused, or why the broker cannot start.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -247,6 +248,8 @@ pub enum BrokerError {
     ModeUnserved { mode: &'static str },
     #[error(transparent)]
     ForeignStore(#[from] ForeignStore),
+    #[error(transparent)]
+    StoreRefused(store_dir::Refusal),
 
     // Raft mode
     #[error("raft: {0}")]
@@ -274,7 +277,8 @@ impl From<OperationError> for BrokerError {
             OperationError::ConfigDirectory { path, source } => Self::ConfigDirectory { path, source },
             OperationError::Bind { address, source } => Self::Bind { address, source },
             OperationError::Threads { what, source } => Self::Threads { what, source },
-            OperationError::ForeignStore(error) => Self::ForeignStore(error),
+            OperationError::Refused(store_dir::Refusal::Foreign(error)) => Self::ForeignStore(error),
+            OperationError::Refused(error) => Self::StoreRefused(error),
             OperationError::Raft(error) => Self::Raft(error),
         }
     }
@@ -391,6 +395,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::Threads { .. }
             | BrokerError::Raft(_)
             | BrokerError::ForeignStore(_)
+            | BrokerError::StoreRefused(_)
             | BrokerError::Bucket(_)
             | BrokerError::Tiered(_)
             | BrokerError::TieredRefused { .. }

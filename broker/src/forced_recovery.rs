@@ -13,13 +13,16 @@ use protocol::body::{Body, ClusterInfo, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use raft_rules::{KnownGroup, TakeOverRefused};
 use remoting::{NoRequests, RemotingClient};
+use store_dir::{OwnedStore, StoreDir};
 
 use crate::broker::Start;
 use crate::config::Config;
 use crate::error::BrokerError;
 use crate::legacy_format::LegacyFormat;
+use crate::log::OperationError;
 use crate::log::raft::{Asking, NewGroupParts, Recovered, begin_new_group};
 use crate::name_server::group_report::{known_group, query};
+use crate::store_config::store_config;
 
 /// How long a name server or a broker may take to respond.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
@@ -76,7 +79,7 @@ pub(crate) fn run(
     }
     let mut outcome = Err(RecoveryError::UnknownName(only.unwrap_or_default().to_owned()));
     for start in &starts {
-        match recover_now(start, options) {
+        match recover_now(start, None, options) {
             Ok(done) => {
                 describe(start, &done).iter().for_each(|line| say(line));
                 if !options.rescue {
@@ -101,20 +104,28 @@ pub(crate) fn run(
     outcome
 }
 
-/// Recovers one store, outside of any runtime.
-pub(crate) fn recover_now(start: &Start, options: RecoveryOptions) -> Result<Outcome, RecoveryError> {
+/// Recovers one store, outside of any runtime. A restore passes the store that it owns.
+pub(crate) fn recover_now(
+    start: &Start,
+    owned: Option<&OwnedStore>,
+    options: RecoveryOptions,
+) -> Result<Outcome, RecoveryError> {
     let threads = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let threads =
         threads.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
-    threads.block_on(Box::pin(recover(start, options)))
+    threads.block_on(Box::pin(recover(start, owned, options)))
 }
 
 /// What `mqbroker --beginNewGroup` does for one store, without its output. Returns the new generation.
 pub fn force_recovery(start: &Start, options: RecoveryOptions) -> BoxFuture<'_, Result<u64, RecoveryError>> {
-    Box::pin(async move { Ok(recover(start, options).await?.recovered.identity.generation) })
+    Box::pin(async move { Ok(recover(start, None, options).await?.recovered.identity.generation) })
 }
 
-async fn recover(start: &Start, options: RecoveryOptions) -> Result<Outcome, RecoveryError> {
+async fn recover(
+    start: &Start,
+    owned: Option<&OwnedStore>,
+    options: RecoveryOptions,
+) -> Result<Outcome, RecoveryError> {
     let Start { config, disk, runtime, network, .. } = start;
     let name = config.identity().broker.to_string();
     let asking = match options {
@@ -134,15 +145,21 @@ async fn recover(start: &Start, options: RecoveryOptions) -> Result<Outcome, Rec
         }
         known.extend(group.map(|group| (server, group)));
     }
+    // The name servers come first, so that a healthy group is skipped although its replica runs.
+    let directory = match owned {
+        Some(owned) => owned.look_again(),
+        None => StoreDir::lock(disk, store_config(config))
+            .map_err(OperationError::from)
+            .map_err(BrokerError::from)?,
+    };
     let parts = NewGroupParts {
         config,
-        disk,
         runtime,
         network: &network.among_members(),
         legacy_format: &LegacyFormat::new(config),
         known_generation: known.iter().map(|(_, group)| group.identity.generation).max().unwrap_or(0),
     };
-    let begun = begin_new_group(parts, asking, options.salvage.then_some(say as fn(&str))).await;
+    let begun = begin_new_group(directory, parts, asking, options.salvage.then_some(say as fn(&str))).await;
     let recovered = begun.map_err(BrokerError::from)?.map_err(|why| RecoveryError::Refused { name, why })?;
     Ok(Outcome { recovered, known })
 }

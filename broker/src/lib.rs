@@ -53,7 +53,7 @@ use broker_log as log;
 use broker_log::{state, store_config};
 
 pub use broker::{Broker, Start, run};
-pub use broker_log::{ForeignStore, LogError, ReplicaError};
+pub use broker_log::{LogError, ReplicaError};
 pub use command::run_command;
 pub use config::Config;
 pub use error::{BrokerError, RecallReason, RedeliveryReason, TimerReason};
@@ -62,4 +62,5 @@ pub use parts::BrokerParts;
 pub use proxy::Proxy;
 pub use proxy_command::run_proxy_command;
 pub use restore_command::{RestoreError, restore_store};
+pub use store_dir::{ForeignStore, Refusal};
 pub use test_broker::TestBroker;

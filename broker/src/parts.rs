@@ -15,6 +15,7 @@ use protocol::body::HARuntimeInfo;
 use raft_log::RaftLog;
 use runtime::{Pool, PoolLimits, Runtime};
 use store::{Hooks, MessageStore, StoreError};
+use store_dir::{OwnedStore, Purpose, StoreDir, Usage};
 
 use crate::auth::{AccountFiles, AuthFeature, AuthGuard, GuardParts, PolicyTable, UserTable};
 use crate::callbacks::{Arrivals, BrokerOwner};
@@ -29,12 +30,13 @@ use crate::feature::Features;
 use crate::floor::Floor;
 use crate::lite::LiteFeature;
 use crate::log::raft::{GroupClock, IntegrityStatus, LogStart, RaftReplica, ReplicaAddresses, VersionTable};
-use crate::log::{self, BrokerLog, LogPorts, Opened, Opening};
+use crate::log::{self, BrokerLog, LogPorts, Opened, Opening, OperationError};
 use crate::message::{LastRoom, LongPolling, MessageWriter, RepeatedSendsFeature, SendLimiter};
 use crate::pop::PopFeature;
 use crate::shared_config::SharedConfig;
 use crate::state::{Table, Tables};
 use crate::stats::{RecentRefusals, Stats};
+use crate::store_config::store_config;
 use crate::tiered::TieredFeature;
 use crate::timer::{TimerFeature, TimerProgress};
 use crate::topic::{MappingFile, RegistrationBarrier, TopicTable, TopicWriter};
@@ -191,17 +193,12 @@ impl BrokerParts {
         (advance, bucket): (ClockAdvance, Option<Arc<dyn Bucket>>),
     ) -> Result<Arc<Self>, BrokerError> {
         let Start { config, config_file, disk, runtime: machine, network } = start;
-        let root = config.root_dir();
-        if !disk.exists(&root.join("raft")) && !log::has_our_mark(&*disk, &root)? {
-            import::refuse_light_queues(&*disk, &config)?;
-            import::refuse_tiered_data(&*disk, &config)?;
-        }
+        let directory = own_store(&disk, &config, &identity)?;
         let clock = Arc::new(GroupClock::new(Arc::clone(machine.clock())));
         let runtime = advance.over(&machine.on_clock(Arc::clone(&clock) as _));
         let keys = &config.broker;
         let (topics_max, groups_max) = (keys.topics_max, keys.groups_max);
-        let mapping_file =
-            Arc::new(MappingFile::new(Arc::clone(&disk), &config, Arc::clone(&identity.broker)));
+        let mapping_file = Arc::new(MappingFile::new(&directory, &config, Arc::clone(&identity.broker)));
         let topics = Arc::new(TopicTable::with_mappings(topics_max, mapping_file.read()?));
         let groups = Arc::new(GroupTable::new(groups_max));
         let offsets = Arc::new(OffsetTable::new(OFFSETS_MAX));
@@ -235,7 +232,7 @@ impl BrokerParts {
             config: Arc::clone(&config),
             runtime: runtime.clone(),
         });
-        let tiered = Arc::new(TieredFeature::open((&config, &identity), bucket, &disk, &runtime)?);
+        let tiered = Arc::new(TieredFeature::open((&config, &identity), bucket, &directory, &runtime)?);
         // In the order in which the broker calls them.
         let features: Features = Arc::new([
             Arc::clone(&long_polling) as _,
@@ -285,7 +282,7 @@ impl BrokerParts {
         let Opened { log, store } = log::open(Opening {
             config: Arc::clone(&config),
             identity: identity.clone(),
-            disk: Arc::clone(&disk),
+            directory,
             hooks: Hooks {
                 remote: Some(Arc::clone(tiered.reader()) as _),
                 waiting: Some(Arc::clone(&floor) as _),
@@ -444,6 +441,21 @@ impl BrokerParts {
     pub fn raft_log(&self) -> Option<Arc<RaftLog>> {
         self.log.replica().map(RaftReplica::raft_log)
     }
+}
+
+/// Locks the store, and refuses one that this broker must not serve. No part opens a file before that.
+fn own_store(
+    disk: &Arc<dyn Disk>,
+    config: &Config,
+    identity: &Identity,
+) -> Result<Arc<OwnedStore>, BrokerError> {
+    let mode = log::mode(config, identity)?;
+    let directory = StoreDir::lock(disk, store_config(config)).map_err(OperationError::from)?;
+    if directory.facts().usage <= Usage::Foreign {
+        import::refuse_light_queues(&**disk, config)?;
+        import::refuse_tiered_data(&**disk, config)?;
+    }
+    Ok(Arc::new(directory.own(Purpose::Serve(&mode)).map_err(OperationError::from)?))
 }
 
 fn pool(

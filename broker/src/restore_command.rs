@@ -5,7 +5,7 @@
 //! first file until after its last sync, and no broker starts on that mark.
 
 use std::ffi::OsString;
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -13,16 +13,19 @@ use std::sync::Arc;
 use bucket::Bucket;
 use clap::{ArgGroup, Parser};
 use daemon::command::{self, say};
-use disk::{DirectoryEntry, Disk, DiskError, OpenHow, Segments, read_whole, replace_file};
-use store::{Hooks, MessageStore, NoListener, SPACER, StoreConfig, StoreError};
+use disk::{DiskError, Segments, replace_file};
+use store::{Hooks, NoListener, SPACER, StoreConfig, StoreError};
+use store_dir::{OwnedStore, Purpose, Refusal, Source, StoreDir, decide};
 use tiered::restore::{Restored, RestoredLight};
 
 use crate::broker::Start;
 use crate::config::{Config, add_name_servers};
 use crate::error::BrokerError;
-use crate::log::{RESTORED_MARK, RESTORING_MARK};
+use crate::log::OperationError;
 use crate::restore_backup::{self, Options};
 use crate::store_config::store_config;
+
+const PURPOSE: Purpose<'_> = Purpose::Restore(Source::Bucket);
 
 /// Restore the store of a stopped broker: from a backup, or else from its object store.
 ///
@@ -82,13 +85,10 @@ pub enum RestoreError {
     Twice { location: String },
     #[error("brokerRole is SLAVE: restore the master, and start its slaves with empty stores")]
     Slave,
-    #[error(
-        "{} is not empty, it has {name}: a restore overwrites no store. Stop the broker and move its files away, or change {key}",
-        path.display()
-    )]
-    NotEmpty { path: PathBuf, name: String, key: &'static str },
-    #[error("another restore is writing to {}", path.display())]
-    Locked { path: PathBuf },
+    #[error(transparent)]
+    NotEmpty(Refusal),
+    #[error(transparent)]
+    Locked(Refusal),
     #[error(
         "{location} has segments of {found} bytes, and mappedFileSizeCommitLog is {configured}: set it to {found} for every replica \
          and slave"
@@ -104,6 +104,16 @@ pub enum RestoreError {
     Disk(#[from] DiskError),
     #[error(transparent)]
     Broker(#[from] BrokerError),
+}
+
+impl From<Refusal> for RestoreError {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::NotEmpty { .. } => Self::NotEmpty(refusal),
+            Refusal::Locked { .. } => Self::Locked(refusal),
+            _ => Self::Broker(OperationError::from(refusal).into()),
+        }
+    }
 }
 
 /// Runs the command; `arguments` begin with the word `restore`.
@@ -132,7 +142,7 @@ fn restore_all(arguments: &Arguments) -> Result<(), RestoreError> {
         threads.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
     threads.block_on(async {
         // Every refusal comes before the first write, so that the same command can be repeated.
-        let mut all: Vec<(Start, String, Restored)> = Vec::new();
+        let mut all: Vec<(Start, String, StoreDir, Restored)> = Vec::new();
         for file in &arguments.config_files {
             let start = Start::new(load(file, arguments)?);
             let settings = start.config.bucket_settings();
@@ -140,15 +150,15 @@ fn restore_all(arguments: &Arguments) -> Result<(), RestoreError> {
             let bucket =
                 bucket::open(&settings, Arc::clone(&start.disk)).map_err(tiered::TieredError::from)?;
             let location = bucket.location().to_owned();
-            if all.iter().any(|(_, other, _)| *other == location) {
+            if all.iter().any(|(_, other, ..)| *other == location) {
                 return Err(RestoreError::Twice { location });
             }
-            let restored = read(&start, &bucket).await?;
-            all.push((start, location, restored));
+            let (directory, restored) = read(&start, &bucket).await?;
+            all.push((start, location, directory, restored));
         }
-        for (start, location, restored) in &all {
-            write(start, restored)?;
-            say(&report(&start.config, location, restored));
+        for (start, location, directory, restored) in all {
+            write(&start, directory, &restored)?;
+            say(&report(&start.config, &location, &restored));
         }
         Ok(())
     })
@@ -167,18 +177,20 @@ fn load(file: &Path, arguments: &Arguments) -> Result<Config, BrokerError> {
 /// Writes the store of this broker from a bucket, as `mqbroker restore` does, and returns the report for the operator. It blocks on
 /// the disk.
 pub async fn restore_store(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<String, RestoreError> {
-    let restored = read(start, bucket).await?;
-    write(start, &restored)?;
+    let (directory, restored) = read(start, bucket).await?;
+    write(start, directory, &restored)?;
     Ok(report(&start.config, bucket.location(), &restored))
 }
 
-/// Reads the bucket, and checks that its content fits this broker.
-async fn read(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<Restored, RestoreError> {
+/// Locks the store, reads the bucket, and checks that its content fits this broker.
+async fn read(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<(StoreDir, Restored), RestoreError> {
     let Start { config, disk, .. } = start;
     if config.is_slave() {
         return Err(RestoreError::Slave);
     }
-    leftovers(&**disk, config)?;
+    // With light queues enabled, the checkpoint says that the log has no message which they lack.
+    let directory = StoreDir::lock(disk, StoreConfig { light_enabled: true, ..store_config(config) })?;
+    decide(directory.facts(), PURPOSE)?;
     let restored = tiered::restore::read(bucket).await?;
     let location = bucket.location().to_owned();
     let (found, configured) = (restored.segment_bytes, config.store.commit_log_segment.0);
@@ -200,7 +212,7 @@ async fn read(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<Restored, Resto
     } else if let Some((name, _)) = restored.light.iter().find(|(name, queue)| !is_valid(name, queue)) {
         format!("the light queue {name:?} has a wrong name or wrong bounds")
     } else {
-        return Ok(restored);
+        return Ok((directory, restored));
     };
     Err(RestoreError::Manifest { location, what })
 }
@@ -209,87 +221,33 @@ fn is_valid(name: &str, queue: &RestoredLight) -> bool {
     name.len() <= protocol::light::NAME_BYTES_MAX && queue.begins_at <= queue.last_position && queue.end > 0
 }
 
-/// What an interrupted restore has left. Anything else in the store's directories is an error.
-fn leftovers(disk: &dyn Disk, config: &Config) -> Result<Vec<(PathBuf, bool)>, RestoreError> {
-    let (root, log) = (config.root_dir(), config.commit_log_dir());
-    // The mark names the directory of the log: the configuration may have changed since.
-    let mark = root.join(RESTORING_MARK);
-    let is_own_log = read_whole(disk, &mark)?.is_some_and(|text| text == log.as_os_str().as_encoded_bytes());
-    let mut found = Vec::new();
-    for (directory, is_own, key) in
-        [(&root, disk.exists(&mark), "storePathRootDir"), (&log, is_own_log, "storePathCommitLog")]
-    {
-        let entries = if disk.exists(directory) { disk.list(directory) } else { Ok(Vec::new()) };
-        for DirectoryEntry { name, is_directory, .. } in entries.map_err(failed("list", directory))? {
-            let path = directory.join(&name);
-            // Either directory may be a mount point.
-            if name == "lost+found" || path == mark || log.starts_with(&path) {
-                continue;
-            }
-            if !is_own {
-                let (path, key) =
-                    (directory.clone(), if log.starts_with(&root) { "storePathRootDir" } else { key });
-                return Err(RestoreError::NotEmpty { path, name, key });
-            }
-            found.push((path, is_directory));
-        }
-    }
-    Ok(found)
-}
-
-fn write(start: &Start, restored: &Restored) -> Result<(), RestoreError> {
-    let Start { config, disk, .. } = start;
-    let (root, log) = (config.root_dir(), config.commit_log_dir());
-    let (mark, tables) = (root.join(RESTORING_MARK), root.join("config"));
-    let leftovers = leftovers(&**disk, config)?;
-    disk.create_dir_all(&root).map_err(failed("create", &root))?;
-    let _lock = disk.lock(&mark).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => RestoreError::Locked { path: root.clone() },
-        _ => DiskError::io("lock", &mark, error).into(),
-    })?;
-    for (path, is_directory) in leftovers {
-        let removed = if is_directory { disk.remove_dir_all(&path) } else { disk.remove(&path) };
-        removed.map_err(failed("remove", &path))?;
-    }
-    write_mark(&**disk, &mark, &log).and_then(|()| disk.sync_dir(&root)).map_err(failed("write", &mark))?;
-    write_messages(start, restored)?;
-    disk.create_dir_all(&tables).map_err(failed("create", &tables))?;
+fn write(start: &Start, directory: StoreDir, restored: &Restored) -> Result<(), RestoreError> {
+    let owned = directory.own(PURPOSE)?;
+    owned.begin_restore()?;
+    write_messages(start, &owned, restored)?;
+    let (disk, tables) = (owned.disk(), owned.facts().root.join("config"));
+    disk.create_dir_all(&tables).map_err(|error| DiskError::io("create", &tables, error))?;
     for (name, text) in &restored.files {
         replace_file(&**disk, &tables.join(name), text)?;
     }
-    disk.sync_dir(&root).map_err(failed("sync", &root))?;
-    let finished = disk.rename(&mark, &root.join(RESTORED_MARK)).and_then(|()| disk.sync_dir(&root));
-    Ok(finished.map_err(failed("rename", &mark))?)
-}
-
-fn write_mark(disk: &dyn Disk, mark: &Path, log: &Path) -> io::Result<()> {
-    let (file, text) = (disk.open(mark, OpenHow::Create)?, log.as_os_str().as_encoded_bytes());
-    file.write_at(0, text)?;
-    file.set_len(text.len() as u64)?;
-    file.sync_data()
+    Ok(owned.mark_restored()?)
 }
 
 /// Writes a log that begins where the uploaded one ends, and queues that continue at their ends.
-fn write_messages(start: &Start, restored: &Restored) -> Result<(), StoreError> {
-    let Start { config, disk, runtime, .. } = start;
+fn write_messages(start: &Start, owned: &OwnedStore, restored: &Restored) -> Result<(), StoreError> {
+    let Start { config, runtime, .. } = start;
     let Restored { log_end, segment_bytes, .. } = *restored;
     // A log without a byte would be a new one, which begins at 0.
-    let segments = Segments::open(Arc::clone(disk), config.commit_log_dir(), segment_bytes)?;
+    let segments = Segments::open(Arc::clone(owned.disk()), config.commit_log_dir(), segment_bytes)?;
     segments.write_at(log_end, &[IoSlice::new(&SPACER)])?;
     segments.sync(log_end, log_end + SPACER.len() as u64)?;
     drop(segments);
     // After a failure of the disk the store refuses the next call.
     let hooks = Hooks::new(Arc::new(NoListener), Arc::new(|_| {}), runtime.clone());
-    // With light queues enabled, the checkpoint says that the log has no message which they lack.
-    let config = StoreConfig { light_enabled: true, ..store_config(config) };
-    let store = MessageStore::open(config, Arc::clone(disk), hooks)?;
+    let store = owned.open_store(hooks)?;
     store.set_queue_ends(&restored.queue_ends)?;
     store.set_light_ends(restored.light.iter().map(|(name, queue)| (&**name, queue.queue())).collect())?;
     store.close()
-}
-
-fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DiskError + 'a {
-    move |error| DiskError::io(action, path, error)
 }
 
 fn report(config: &Config, location: &str, restored: &Restored) -> String {

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use disk::{Disk, MemDisk, read_whole};
 use net::Network;
 use runtime::Runtime;
+use store_dir::StoreDir;
 
 use super::LegacyFormat;
 use super::unpack::unpack;
 use crate::config::Config;
 use crate::log::OperationError;
 use crate::log::raft::{Asking, NewGroupParts, begin_new_group};
+use crate::store_config::store_config;
 
 const ROOT: &str = "/store";
 const STORE: &[u8] = include_bytes!("../../tests/stores/raft-ae13c78");
@@ -51,14 +53,14 @@ fn begin(disk: &MemDisk) -> Result<Begun, OperationError> {
     let legacy_format = &LegacyFormat::new(&config);
     let parts = NewGroupParts {
         config: &config,
-        disk: &of_group,
         runtime: &runtime,
         network: &network,
         legacy_format,
         known_generation: 0,
     };
     let threads = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let entries = threads.block_on(begin_new_group(parts, Asking::First, None))?.unwrap().entries;
+    let directory = StoreDir::lock(&of_group, store_config(&config))?;
+    let entries = threads.block_on(begin_new_group(directory, parts, Asking::First, None))?.unwrap().entries;
     let tables = read_whole(disk, &Path::new(ROOT).join("raftState")).unwrap().unwrap();
     let log = log_until(disk, old_end(&tables));
     Ok(Begun { entries, tables, log })

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use disk::DiskError;
 use store::StoreError;
+use store_dir::Refusal;
 
 use crate::error::BrokerError;
 
@@ -28,10 +29,6 @@ pub(crate) enum BackupError {
     Slave { name: String },
     #[error("{name} is a master here, and has no other broker to copy from: use --backup")]
     RejoinMaster { name: String },
-    #[error("{} has a store: add --replace to delete it, or move it away", path.display())]
-    NotEmpty { path: PathBuf },
-    #[error("{} is not empty, and is no broker's store: correct storePathRootDir", path.display())]
-    NoStore { path: PathBuf },
     #[error("{} lies in {}, which a restore empties: move it out first", path.display(), store.display())]
     Inside { path: PathBuf, store: PathBuf },
     #[error(
@@ -50,8 +47,6 @@ pub(crate) enum BackupError {
          dLegerPeers in a rehearsal, and repeat the command"
     )]
     OthersRun { name: String },
-    #[error("{} is in use: stop its broker first", path.display())]
-    Locked { path: PathBuf },
     #[error("{} has room for {available} bytes, and the backup needs {needed}: free some space", path.display())]
     NoRoom { path: PathBuf, available: u64, needed: u64 },
     #[error(
@@ -66,6 +61,8 @@ pub(crate) enum BackupError {
     NoLeader { name: String, reason: String },
     #[error("no name server responds: {reason}")]
     NoNameServer { reason: String },
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error(transparent)]

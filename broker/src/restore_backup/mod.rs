@@ -9,19 +9,17 @@ mod peers;
 mod target;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use daemon::command::say;
+use store_dir::{OwnedStore, Purpose, Source, StoreDir, decide, mark};
 
 use self::backup::Backup;
 use self::error::BackupError;
 use self::peers::Peers;
 use self::target::Target;
 use crate::broker::Start;
-use crate::error::BrokerError;
 use crate::forced_recovery::{RecoveryError, RecoveryOptions, describe, recover_now};
-use crate::log::raft::kept_identity;
-use crate::tiered::mark_as_copy;
+use crate::store_config::store_config;
 
 /// What the command line asks for.
 #[derive(Debug, Clone, Copy)]
@@ -41,12 +39,14 @@ struct Restore<'a> {
     name: String,
     target: Target,
     backup: Option<Backup>,
+    /// Whether the printed plan deletes a store.
+    replaces_store: bool,
 }
 
 /// Restores the stores of these brokers, and prints the plan and the progress.
 pub(crate) fn run(starts: &[Start], options: Options<'_>) -> Result<(), BackupError> {
     say("Plan:");
-    let mut all: Vec<Restore<'_>> =
+    let (all, stores): (Vec<Restore<'_>>, Vec<StoreDir>) =
         starts.iter().map(|start| plan(start, options)).collect::<Result<_, _>>()?;
     check_paths(&all)?;
     for Restore { name, backup, .. } in &all {
@@ -58,8 +58,13 @@ pub(crate) fn run(starts: &[Start], options: Options<'_>) -> Result<(), BackupEr
         say("All checks have passed. Nothing was changed.");
         return Ok(());
     }
-    all.iter_mut().try_for_each(|restore| restore.write(options))?;
-    all.iter().try_for_each(|restore| restore.target.finish())?;
+    let owned = all
+        .iter()
+        .zip(stores)
+        .map(|(restore, store)| restore.target.own(store, purpose(restore.replaces_store)));
+    let owned: Vec<OwnedStore> = owned.collect::<Result<_, _>>()?;
+    all.iter().zip(&owned).try_for_each(|(restore, owned)| restore.write(owned, options))?;
+    all.iter().zip(&owned).try_for_each(|(restore, owned)| restore.target.finish(owned))?;
     say(match options.backup {
         Some(_) => {
             "Done. Start this broker. When it serves, run mqbroker restore --rejoin for its other replicas or its slaves."
@@ -69,11 +74,18 @@ pub(crate) fn run(starts: &[Start], options: Options<'_>) -> Result<(), BackupEr
     Ok(())
 }
 
-/// Checks one store, and prints what will happen to it.
-fn plan<'a>(start: &'a Start, options: Options<'_>) -> Result<Restore<'a>, BackupError> {
+fn purpose(replace: bool) -> Purpose<'static> {
+    Purpose::Restore(Source::Backup { replace })
+}
+
+/// Locks and checks one store, and prints what will happen to it.
+fn plan<'a>(start: &'a Start, options: Options<'_>) -> Result<(Restore<'a>, StoreDir), BackupError> {
     let config = &start.config;
     let name = config.identity().broker.to_string();
-    let target = Target::open(config, options.deleted_logs)?;
+    let store = StoreDir::lock(&start.disk, store_config(config))?;
+    // The operator is asked for --replace only after the checks that it would not pass.
+    let plan = decide(store.facts(), purpose(true))?;
+    let (target, replaces_store) = (Target::open(config, &plan, options.deleted_logs)?, plan.replaces_store);
     let (root, peers) = (target.directories(), Peers::new(start)?);
     let Some(directory) = options.backup else {
         if !config.raft.enabled && !config.is_slave() {
@@ -81,18 +93,15 @@ fn plan<'a>(start: &'a Start, options: Options<'_>) -> Result<Restore<'a>, Backu
         }
         let (leader, restored) = peers.serving_leader()?;
         // A slave's store has no generation.
-        if target.has_store()? && restored <= kept_identity(config, &start.disk).generation {
+        if replaces_store && restored <= store.facts().generation {
             return Err(BackupError::NotRestored { name, leader });
         }
         let copied = if config.raft.enabled { "that" } else { "the newest log file" };
         say(&format!("  {name}: delete the store {root}; the broker will copy {copied} of {leader}"));
-        return Ok(Restore { start, name, target, backup: None });
+        return Ok((Restore { start, name, target, backup: None, replaces_store }, store));
     };
     let backup = Backup::open(directory, config, options.salvage)?;
-    if target.has_store()? {
-        if !options.replace {
-            return Err(BackupError::NotEmpty { path: target.root });
-        }
+    if decide(store.facts(), purpose(options.replace))?.replaces_store {
         say(&format!("  {name}: DELETE the store {root}, with all that it got after the backup"));
     }
     target.check_room(backup.bytes_on_disk)?;
@@ -115,7 +124,7 @@ fn plan<'a>(start: &'a Start, options: Options<'_>) -> Result<Restore<'a>, Backu
             "  {name}: in the place of the original it resumes uploading; elsewhere it only reads until mqadmin takeOverTiered"
         ));
     }
-    Ok(Restore { start, name, target, backup: Some(backup) })
+    Ok((Restore { start, name, target, backup: Some(backup), replaces_store }, store))
 }
 
 /// Refuses to empty a directory that holds something else which the command knows of.
@@ -135,20 +144,19 @@ fn check_paths(all: &[Restore<'_>]) -> Result<(), BackupError> {
 }
 
 impl Restore<'_> {
-    fn write(&mut self, options: Options<'_>) -> Result<(), BackupError> {
-        let Self { start, name, target, backup } = self;
+    fn write(&self, owned: &OwnedStore, options: Options<'_>) -> Result<(), BackupError> {
+        let Self { start, name, target, backup, .. } = self;
         say(&format!("{name}: emptying {}", target.directories()));
-        target.begin()?;
+        owned.begin_restore()?;
         let Some(backup) = backup else { return Ok(()) };
         backup.copy(&format!("{name}: copying"), target)?;
         if start.config.tiered.is_on() {
-            mark_as_copy(&*start.disk, &target.root).map_err(|error| BrokerError::Disk(Arc::new(error)))?;
+            // A backup that lacks the mark is a copy from an unknown site.
+            owned.add_mark(mark::TIERED_ORIGIN, b"restored\n")?;
         }
         if start.config.raft.enabled {
-            // The log takes the lock itself.
-            target.unlock();
             let asking = RecoveryOptions { salvage: options.salvage, ..RecoveryOptions::default() };
-            let outcome = match recover_now(start, asking) {
+            let outcome = match recover_now(start, Some(owned), asking) {
                 Err(RecoveryError::Refused { .. } | RecoveryError::Served { .. }) => {
                     return Err(BackupError::OthersRun { name: name.clone() });
                 }

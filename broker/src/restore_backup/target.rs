@@ -1,22 +1,17 @@
-//! The directories of the store that a restore replaces. Either may be a mount point, so they are emptied and never removed.
+//! The directories of the store that a restore replaces. This file knows their links, their space and their user.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
-use disk::{Disk, DiskLock, RealDisk, check_link, replace_file};
+use disk::{Disk, RealDisk, check_link};
+use store_dir::{Entry, OwnedStore, Plan, Purpose, StoreDir, mark};
 
 use super::backup::{DESCRIPTION, LOG};
 use super::error::{BackupError, failed};
 use crate::config::Config;
-use crate::log::RESTORING_MARK;
 
-/// The file that a running broker keeps locked.
-const LOCK: &str = "lock";
-/// A directory without any of these has never been a store.
-const OF_A_STORE: [&str; 5] = [LOCK, RESTORING_MARK, LOG, "checkpoint", "raft"];
-const SEGMENT_NAME_DIGITS: usize = 20;
 const QUEUES: &str = "consumequeue";
 /// Deep enough for `backups/monday/broker-a`.
 const NESTED_DEPTH: usize = 3;
@@ -26,35 +21,25 @@ pub(super) struct Target {
     pub(super) log: PathBuf,
     /// The user and group of the root directory, or of its nearest parent: those of the broker.
     owner: (u32, u32),
-    lock: Option<DiskLock>,
 }
 
 impl Target {
-    /// Changes nothing. Fails if the store's broker runs, or if emptying it would delete what belongs to another.
-    pub(super) fn open(config: &Config, deleted_logs: &[PathBuf]) -> Result<Self, BackupError> {
+    /// Changes nothing. Fails if the plan would delete what belongs to another store, or a backup.
+    pub(super) fn open(config: &Config, plan: &Plan, deleted_logs: &[PathBuf]) -> Result<Self, BackupError> {
         let absolute = |path: PathBuf| std::path::absolute(&path).map_err(failed("resolve", &path));
         let (root, log) = (absolute(config.root_dir())?, absolute(config.commit_log_dir())?);
         let owner = fs::metadata(existing(&root)).map_err(failed("read", &root))?;
-        let mut target = Self { root, log, owner: (owner.uid(), owner.gid()), lock: None };
-        if target.root.join(LOCK).exists() {
-            target.lock()?;
-        }
-        let is_store = OF_A_STORE.iter().any(|name| target.root.join(name).exists());
-        if !is_store && target.contents()?.iter().any(|path| !path.starts_with(&target.log)) {
-            return Err(BackupError::NoStore { path: target.root });
-        }
+        let target = Self { root, log, owner: (owner.uid(), owner.gid()) };
         // The lock covers only the root directory, and nothing shows whose log another directory holds: a rehearsal that changes
         // `storePathRootDir` alone names that of the real broker.
         check_link(&RealDisk, &target.log)?;
         let (root, log) = (real(&target.root), real(&target.log));
-        let may_delete = log.starts_with(&root)
-            || target.is_interrupted()
-            || deleted_logs.iter().any(|named| real(named) == log);
-        if !may_delete && entries(&log)?.iter().any(|path| is_segment(path)) {
+        let may_delete = log.starts_with(&root) || deleted_logs.iter().any(|named| real(named) == log);
+        if !may_delete && plan.replaces_store && plan.removes.iter().any(Entry::is_segment) {
             return Err(BackupError::SeparateLog { log, root });
         }
-        for path in target.contents()?.into_iter().filter(|path| !path.ends_with(QUEUES)) {
-            if let Some(path) = nested_store(&path, NESTED_DEPTH)? {
+        for entry in plan.removes.iter().filter(|entry| !entry.path.ends_with(QUEUES)) {
+            if let Some(path) = nested_store(&entry.path, NESTED_DEPTH)? {
                 return Err(BackupError::Inside { path, store: target.root });
             }
         }
@@ -68,40 +53,6 @@ impl Target {
             true => root.display().to_string(),
             false => format!("{} and {}", root.display(), log.display()),
         }
-    }
-
-    fn lock(&mut self) -> Result<(), BackupError> {
-        let path = self.root.join(LOCK);
-        self.lock = Some(RealDisk.lock(&path).map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock => BackupError::Locked { path: self.root.clone() },
-            _ => failed("lock", &path)(error),
-        })?);
-        Ok(())
-    }
-
-    pub(super) fn unlock(&mut self) {
-        self.lock = None;
-    }
-
-    /// What a restore deletes: the entries of the root directory, and the segments.
-    fn contents(&self) -> Result<Vec<PathBuf>, BackupError> {
-        let is_kept = |path: &PathBuf| {
-            self.log.starts_with(path)
-                || [LOCK, RESTORING_MARK, "lost+found"].iter().any(|name| path.ends_with(name))
-        };
-        let of_root = entries(&self.root)?.into_iter().filter(|path| !is_kept(path));
-        Ok(of_root.chain(entries(&self.log)?.into_iter().filter(|path| is_segment(path))).collect())
-    }
-
-    /// Whether it has files, other than those of an interrupted restore.
-    pub(super) fn has_store(&self) -> Result<bool, BackupError> {
-        Ok(!self.is_interrupted() && !self.contents()?.is_empty())
-    }
-
-    /// The mark of a restore names the directory of its log.
-    fn is_interrupted(&self) -> bool {
-        let mark = fs::read(self.root.join(RESTORING_MARK));
-        mark.is_ok_and(|text| text == self.log.as_os_str().as_encoded_bytes())
     }
 
     /// Fails if emptying the store would delete this path.
@@ -122,26 +73,10 @@ impl Target {
         Ok(())
     }
 
-    /// Marks the store as unfinished, and empties it.
-    pub(super) fn begin(&mut self) -> Result<(), BackupError> {
+    /// Takes the store. A new directory belongs to the broker's user.
+    pub(super) fn own(&self, directory: StoreDir, purpose: Purpose<'_>) -> Result<OwnedStore, BackupError> {
         self.create_directory(&self.root)?;
-        if self.lock.is_none() {
-            self.lock()?;
-        }
-        let mark = self.root.join(RESTORING_MARK);
-        // On a full disk the mark must not appear in part: the store is still intact.
-        if !self.is_interrupted() {
-            replace_file(&RealDisk, &mark, self.log.as_os_str().as_encoded_bytes())?;
-        }
-        for path in self.contents()? {
-            let is_directory = !path.is_symlink() && path.is_dir();
-            match if is_directory { fs::remove_dir_all(&path) } else { fs::remove_file(&path) } {
-                // A mount point, which is empty now.
-                Err(error) if is_directory && error.kind() == ErrorKind::ResourceBusy => {}
-                removed => removed.map_err(failed("remove", &path))?,
-            }
-        }
-        Ok(())
+        Ok(directory.own(purpose)?)
     }
 
     /// Creates the file that has this name in a backup.
@@ -171,12 +106,11 @@ impl Target {
     }
 
     /// Gives the store to its owner, makes its names durable, and removes the mark.
-    pub(super) fn finish(&self) -> Result<(), BackupError> {
+    pub(super) fn finish(&self, owned: &OwnedStore) -> Result<(), BackupError> {
         for directory in [&self.log, &self.root].into_iter().filter(|directory| directory.exists()) {
             self.settle(directory)?;
         }
-        let mark = self.root.join(RESTORING_MARK);
-        fs::remove_file(&mark).and_then(|()| RealDisk.sync_dir(&self.root)).map_err(failed("remove", &mark))
+        Ok(owned.remove_mark(mark::RESTORING)?)
     }
 
     fn settle(&self, directory: &Path) -> Result<(), BackupError> {
@@ -201,11 +135,6 @@ impl Target {
 /// The absolute path, without symbolic links if it exists.
 fn real(path: &Path) -> PathBuf {
     fs::canonicalize(path).or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.to_owned())
-}
-
-fn is_segment(path: &Path) -> bool {
-    let stem = path.file_stem().and_then(|stem| stem.to_str());
-    stem.is_some_and(|stem| stem.len() == SEGMENT_NAME_DIGITS && stem.parse::<u64>().is_ok())
 }
 
 /// A backup or another broker's store: this directory, or one at most `depth` levels below it.

@@ -9,6 +9,7 @@ use disk::Disk;
 use parking_lot::Mutex;
 use runtime::Runtime;
 use store::{MessageStore, StoreError};
+use store_dir::OwnedStore;
 use tiered::{CatalogChange, Mode, Objects, Reader, ReaderConfig, Threads};
 
 use super::clock::describe_ahead;
@@ -51,10 +52,10 @@ impl TieredFeature {
     pub(crate) fn open(
         (live, identity): (&Arc<LiveConfig>, &Identity),
         handed: Option<Arc<dyn Bucket>>,
-        disk: &Arc<dyn Disk>,
+        directory: &Arc<OwnedStore>,
         runtime: &Runtime,
     ) -> Result<Self, BrokerError> {
-        let (config, there) = (live.get(), Arc::clone(live));
+        let (config, there, disk) = (live.get(), Arc::clone(live), directory.disk());
         let with_threads = |settings| {
             let bucket = handed.map_or_else(|| bucket::open(&settings, Arc::clone(disk)), Ok)?;
             let objects = Objects::new(bucket, Some((Arc::clone(disk), config.root_dir().join(INDEXES))));
@@ -76,7 +77,7 @@ impl TieredFeature {
             config: Arc::clone(live),
             runtime: runtime.clone(),
             disk: Arc::clone(disk),
-            origin: Origin::read(disk, &config, identity),
+            origin: Origin::read(directory, &config, identity),
             unread,
             shorter_settings,
             failure,

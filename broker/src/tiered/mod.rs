@@ -18,5 +18,4 @@ mod undelete;
 mod uploads;
 
 pub(crate) use feature::TieredFeature;
-pub(crate) use origin::mark_as_copy;
 pub(crate) use service::{TieredParts, TieredService};

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use disk::{Disk, read_or_bak, replace_file};
 use parking_lot::Mutex;
 use protocol::json::{self, Json, Value};
+use store_dir::{OwnedStore, Usage};
 
 use super::table::TopicTable;
 use crate::config::Config;
 use crate::config::queue_mapping::{QueueMapping, members};
 use crate::error::BrokerError;
-use crate::log::has_our_mark;
 use crate::state::pretty;
 
 /// The member with the mappings, by topic.
@@ -27,7 +27,8 @@ const OWN: &str = "writtenByTrireme";
 #[derive(Debug)]
 pub(crate) struct MappingFile {
     disk: Arc<dyn Disk>,
-    root: PathBuf,
+    /// Whether a release of this broker has served the store, and may have changed topics without RocketMQ's file.
+    has_served: bool,
     path: PathBuf,
     broker: Arc<str>,
     /// RocketMQ cannot open the store of a replica.
@@ -36,11 +37,11 @@ pub(crate) struct MappingFile {
 }
 
 impl MappingFile {
-    pub(crate) fn new(disk: Arc<dyn Disk>, config: &Config, broker: Arc<str>) -> Self {
+    pub(crate) fn new(directory: &OwnedStore, config: &Config, broker: Arc<str>) -> Self {
         let path = config.root_dir().join("config/topicQueueMapping.json");
         Self {
-            disk,
-            root: config.root_dir(),
+            disk: Arc::clone(directory.disk()),
+            has_served: directory.facts().usage == Usage::Served && !directory.facts().is_import,
             path,
             broker,
             is_written: !config.raft.enabled,
@@ -83,7 +84,7 @@ impl MappingFile {
         let config = |topic: &str| topics.get(TOPICS)?.get(topic);
         let known = mappings.iter().filter(|(topic, _)| topic.as_str().and_then(config).is_some());
         let mut mappings: BTreeMap<_, _> = known.map(read).collect::<Result<_, _>>()?;
-        if !is_own && self.has_served() {
+        if !is_own && self.has_served {
             mappings.retain(|topic, mapping| {
                 let queues = config(topic).and_then(|config| config.get("writeQueueNums")?.as_i64());
                 let fits = queues.is_none_or(|queues| usize::try_from(queues) == Ok(mapping.queues.len()));
@@ -97,12 +98,6 @@ impl MappingFile {
             });
         }
         Ok(mappings)
-    }
-
-    /// Whether a release of this broker has served the store, and may have changed topics without RocketMQ's file.
-    fn has_served(&self) -> bool {
-        !self.disk.exists(&self.root.join("import.json"))
-            && has_our_mark(&*self.disk, &self.root).unwrap_or(false)
     }
 
     /// Writes the mappings of these topics, if there are or were any. This broker does not depend on the file, so a failure is

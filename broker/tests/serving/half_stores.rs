@@ -13,7 +13,7 @@ const LOG: &str = "/store/commitlog";
 const SLAVE: [(&str, &str); 2] = [("brokerRole", "SLAVE"), ("brokerId", "1")];
 
 /// Every name on a disk, and the bytes of each file.
-fn content(disk: &dyn Disk, directory: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+pub fn content(disk: &dyn Disk, directory: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     let mut found = Vec::new();
     for entry in disk.list(directory).expect("readable") {
         let path = directory.join(&entry.name);

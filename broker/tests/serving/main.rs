@@ -48,6 +48,7 @@ mod slave_tables;
 mod spare_segments;
 mod standbys;
 mod static_topics;
+mod store_owner;
 mod stores;
 mod support;
 mod tiered_config;

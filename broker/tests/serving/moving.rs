@@ -153,6 +153,11 @@ impl Handler for RocketMq {
     }
 }
 
+/// A directory whose `store` is that of a stopped RocketMQ broker.
+pub fn store_of_rocketmq() -> Arc<TempDir> {
+    Store::with_transactions(OF_ROCKETMQ).0.write().0
+}
+
 /// The directory with that store.
 struct Moving(Arc<TempDir>);
 

@@ -206,7 +206,7 @@ async fn a_standby_at_another_address_waits_for_the_name_only_if_it_retires_no_m
         trio.set("dLegerPeers", format!("{peers}n3-{}:40912", host(3)).leak());
         let start = trio.start_of(3, &trio.properties(3)).await;
         force_recovery(&start, RecoveryOptions::default()).await.expect("it takes over");
-        let identity = broker_log::raft::kept_identity(&start.config, &start.disk);
+        let identity = raft_log::kept_identity(&start.disk, &start.config.root_dir().join("raft"));
         assert_eq!(identity.restored_in == identity.generation, voters == 0, "{identity:?}");
         trio.stop().await;
     }

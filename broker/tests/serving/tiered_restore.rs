@@ -347,7 +347,9 @@ async fn after_a_power_cut_at_any_step_a_store_is_whole_or_refused_and_can_be_re
             break disk;
         }
         let is_whole = disk.exists(&root.join("restored"));
-        if !is_whole && disk.list(&root).is_ok_and(|entries| !entries.is_empty()) {
+        // The lock comes before the first write, and its file alone is no part of a store.
+        if !is_whole && disk.list(&root).is_ok_and(|entries| entries.iter().any(|entry| entry.name != "lock"))
+        {
             let error = open(&disk).await.expect_err("half a store");
             assert!(
                 matches!(error, BrokerError::ForeignStore(ForeignStore::Restoring { .. })),

@@ -11,10 +11,9 @@ use disk::DiskError;
 use protocol::MessageError;
 use raft_log::{GroupError, SinkError};
 use store::StoreError;
+use store_dir::Refusal;
 
-use super::foreign_store::ForeignStore;
 use crate::GroupVersion;
-use crate::half_store::HalfStore;
 use crate::state::StateError;
 
 /// A failure of the log.
@@ -123,7 +122,7 @@ pub enum OperationError {
     #[error("cannot start the threads of {what}: {source}")]
     Threads { what: &'static str, source: Arc<std::io::Error> },
     #[error(transparent)]
-    ForeignStore(#[from] ForeignStore),
+    Refused(#[from] Refusal),
     #[error("raft: {0}")]
     Raft(#[from] ReplicaError),
 }
@@ -171,12 +170,6 @@ pub enum ReplicaError {
          {least}. A store with such files can run as a classic master"
     )]
     SegmentTooSmall { bytes: u64, least: u64 },
-    #[error(
-        "the commit log is that of a replica (found at {position}), and {} is lost, which belongs to it: put it back, or empty \
-         this store, so that the replica copies the log of the others",
-        path.display()
-    )]
-    RaftFilesLost { path: PathBuf, position: u64 },
 
     // versions and members
     #[error(
@@ -243,12 +236,6 @@ impl From<raft_log::LogError> for OperationError {
 impl From<DiskError> for OperationError {
     fn from(error: DiskError) -> Self {
         Self::Disk(Arc::new(error))
-    }
-}
-
-impl From<HalfStore> for OperationError {
-    fn from(half: HalfStore) -> Self {
-        ForeignStore::Half(half).into()
     }
 }
 

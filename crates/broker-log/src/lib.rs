@@ -6,9 +6,7 @@
 
 mod broker_log;
 mod error;
-mod foreign_store;
 mod group_version;
-mod half_store;
 mod leadership;
 mod local;
 mod opening;
@@ -23,12 +21,10 @@ pub use broker_log::{
     delete_with_notes, fence, on_appended, on_appended_or_late, outcome_of, stamp_now,
 };
 pub use error::{LogError, OperationError, ReplicaError};
-pub use foreign_store::{ForeignStore, has_our_mark};
 pub use group_version::GroupVersion;
-pub use half_store::{ACCEPT_LOG_MARK, HalfStore};
 pub use leadership::Leadership;
-pub use local::{RESTORED_MARK, RESTORING_MARK, SlaveRole, recovery_of};
-pub use opening::{LogPorts, Opened, Opening, open};
+pub use local::SlaveRole;
+pub use opening::{LogPorts, Opened, Opening, mode, open};
 pub(crate) use owner::NOTED_MAX;
 pub use owner::{LogOwner, StoreOrigin};
 pub use raft::TransferGuard;

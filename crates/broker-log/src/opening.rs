@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use config::{Config, Identity, LiveConfig};
-use disk::{Disk, Reserve};
+use disk::Reserve;
 use net::{Listener, Network};
 use runtime::Runtime;
 use store::{Hooks, MessageStore};
+use store_dir::{Mode, OwnedStore};
 
 use super::broker_log::BrokerLog;
 use super::error::OperationError;
 use super::local::{self, HaRole, LocalLog, LocalParts, StateFiles};
 use super::owner::{LogOwner, StoreOrigin};
-use super::raft::{DIRECTORY, GroupClock, LogStart, RaftReplica, ReplicaAddresses, VersionTable};
+use super::raft::{self, GroupClock, LogStart, RaftReplica, ReplicaAddresses, ReplicaParts, VersionTable};
 use crate::state::Tables;
-use crate::{foreign_store, half_store, store_config};
 
 /// The reserve of a store is this part of a segment, and no less than these bytes. It holds a checkpoint, and new files of some queues.
 const RESERVE_PART: u64 = 16;
@@ -47,8 +47,8 @@ pub struct Opening {
     pub config: Arc<LiveConfig>,
     /// The broker's name and addresses.
     pub identity: Identity,
-    /// The files of the store.
-    pub disk: Arc<dyn Disk>,
+    /// The store, owned in order to serve it.
+    pub directory: Arc<OwnedStore>,
     /// What the store calls.
     pub hooks: Hooks,
     /// Everything that the log keeps besides messages.
@@ -79,17 +79,21 @@ pub struct Opened {
     pub store: Arc<MessageStore>,
 }
 
-/// Opens files, recovers from a crash, and fills the tables. On a full disk that takes space from the reserve.
-pub async fn open(opening: Opening) -> Result<Opened, OperationError> {
-    let (config, runtime) = (opening.config.get(), opening.runtime.clone());
-    foreign_store::check(&config, &*opening.disk)?;
-    let (disk, root) = (Arc::clone(&opening.disk), config.root_dir());
-    check_links(&config, &*disk)?;
-    if let Some(half) = half_store::find(&config, &disk, &root.join(DIRECTORY))? {
-        return Err(half.into());
+/// What the store of this configuration is served as.
+pub fn mode(config: &Config, identity: &Identity) -> Result<Mode, OperationError> {
+    if config.raft.enabled {
+        return Ok(Mode::Replica(raft::replica_of(config, &identity.broker)?));
     }
+    Ok(if config.is_slave() { Mode::Slave } else { Mode::Master })
+}
+
+/// Opens files, recovers from a crash, and fills the tables. On a full disk that takes space from the reserve. The log releases the
+/// directory when it is closed.
+pub async fn open(opening: Opening) -> Result<Opened, OperationError> {
+    let (config, runtime, directory) =
+        (opening.config.get(), opening.runtime.clone(), Arc::clone(&opening.directory));
     let bytes = (config.store.commit_log_segment.0 / RESERVE_PART).max(RESERVE_BYTES_MIN);
-    let reserve = Arc::new(Reserve::new(Arc::clone(&disk), &root, bytes));
+    let reserve = Arc::new(Reserve::new(Arc::clone(directory.disk()), &config.root_dir(), bytes));
     let (is_released, of_log) = (reserve.release_if_short(), Arc::clone(&reserve));
     let opened = if config.raft.enabled {
         open_replica(opening, of_log).await
@@ -99,35 +103,36 @@ pub async fn open(opening: Opening) -> Result<Opened, OperationError> {
     if opened.is_ok() || is_released {
         reserve.refill(0);
     }
-    let opened = opened?;
-    half_store::remove_mark(&*disk, &root).map_err(|error| OperationError::Disk(Arc::new(error)))?;
+    let opened = opened.inspect_err(|_| directory.release())?;
+    directory.end_acceptance()?;
     Ok(opened)
 }
 
-/// Both logs would take a link to a disk that is not mounted for a truncated segment. They report a directory that cannot be listed.
-fn check_links(config: &Config, disk: &dyn Disk) -> Result<(), OperationError> {
-    let directory = config.commit_log_dir();
-    let mut files = disk.list(&directory).into_iter().flatten();
-    let checked = files.try_for_each(|file| disk::check_link(disk, &directory.join(file.name)));
-    checked.map_err(|error| OperationError::Disk(Arc::new(error)))
-}
-
 async fn open_replica(opening: Opening, reserve: Arc<Reserve>) -> Result<Opened, OperationError> {
-    super::raft::check_keys(&opening.config.get())?;
-    let replica = RaftReplica::open(opening, reserve).await?;
-    if let Err(error) = replica.check_place().await.and_then(|()| replica.check_hold()) {
-        replica.close().await?;
-        return Err(error);
-    }
-    let store = Arc::clone(replica.store());
-    Ok(Opened { log: replica, store })
+    let replica = RaftReplica::open(ReplicaParts {
+        config: opening.config,
+        identity: opening.identity,
+        directory: opening.directory,
+        hooks: opening.hooks,
+        tables: opening.tables,
+        addresses: opening.addresses,
+        version: opening.version,
+        log_start: opening.log_start,
+        clock: opening.clock,
+        owner: opening.owner,
+        runtime: opening.runtime,
+        network: opening.network,
+        reserve,
+    })
+    .await?;
+    Ok(Opened { store: Arc::clone(replica.store()), log: replica })
 }
 
 fn open_local(opening: Opening, reserve: Arc<Reserve>) -> Result<Opened, OperationError> {
-    let Opening { config, identity, disk, hooks, tables, owner, runtime, network, ports, .. } = opening;
+    let Opening { config, identity, directory, hooks, tables, owner, runtime, network, ports, .. } = opening;
     let keys = config.get();
-    let store = MessageStore::open(store_config::store_config(&keys), Arc::clone(&disk), hooks)?;
-    let files = StateFiles::open(Arc::clone(&disk), &keys, tables, Arc::clone(&store))?;
+    let store = directory.open_store(hooks)?;
+    let files = StateFiles::open(Arc::clone(directory.disk()), &keys, tables, Arc::clone(&store))?;
     owner.store_opened(&store, StoreOrigin::Classic)?;
     let log = LocalLog::open(LocalParts {
         store: Arc::clone(&store),
@@ -140,7 +145,95 @@ fn open_local(opening: Opening, reserve: Arc<Reserve>) -> Result<Opened, Operati
         network,
         ha_listener: ports.ha,
         reserve,
-        disk,
+        directory,
     })?;
     Ok(Opened { log, store })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use disk::{Disk, MemDisk, replace_file};
+    use store_dir::{Purpose, StoreDir, decide};
+
+    use super::*;
+    use crate::store_config::store_config;
+
+    /// Where a checkpoint of this broker has its mark.
+    const MARK_AT: usize = 2048;
+
+    fn disk_with(files: &[&str]) -> MemDisk {
+        let disk = MemDisk::new();
+        for file in files {
+            let path = Path::new("/store").join(file);
+            disk.create_dir_all(path.parent().unwrap()).unwrap();
+            replace_file(&disk, &path, b"bytes").unwrap();
+        }
+        disk
+    }
+
+    /// The error for these files in the classic modes, and in Raft mode.
+    fn said(disk: &MemDisk) -> [Option<String>; 2] {
+        [false, true].map(|enabled| {
+            let mut config = Config::default();
+            config.store.root_dir = "/store".to_owned();
+            config.raft.enabled = enabled;
+            (config.raft.peers, config.raft.self_id) = ("n0-127.0.0.1:40911".to_owned(), "n0".to_owned());
+            let directory = StoreDir::lock(&(Arc::new(disk.clone()) as _), store_config(&config)).unwrap();
+            let mode = mode(&config, &config.identity()).unwrap();
+            let error = decide(directory.facts(), Purpose::Serve(&mode)).err()?;
+            let text = error.to_string();
+            assert!(!text.contains('\n') && text.contains("/store"), "{text}");
+            Some(text)
+        })
+    }
+
+    #[test]
+    fn a_store_of_javas_dledger_is_not_begun_on() {
+        let files = ["dledger-n0/data/00000000000000000000", "consumequeue/T/0/00000000000000000000"];
+        for said in said(&disk_with(&files)) {
+            assert!(said.is_some_and(|text| text.contains("dledger-n0") && text.contains("mqbroker import")));
+        }
+        let empty = disk_with(&["abort", "commitlog/00000000000000000000"]);
+        empty.create_dir_all(Path::new("/store/dledger-n0/data")).unwrap();
+        assert_eq!(said(&empty), [None, None], "DLedger wrote nothing");
+    }
+
+    #[test]
+    fn a_store_that_this_broker_has_served_stays_its_own() {
+        let disk = disk_with(&["dledger-n0/data/00000000000000000000"]);
+        let checkpoint = [&[0; MARK_AT][..], b"TRIREME9"].concat();
+        replace_file(&disk, Path::new("/store/checkpoint"), &checkpoint).unwrap();
+        assert_eq!(said(&disk), [None, None]);
+    }
+
+    #[test]
+    fn tables_in_rocksdb_are_not_taken_for_empty_ones() {
+        let said = |files: &[&str]| said(&disk_with(files)).map(|said| said.unwrap_or_default());
+        for text in said(&["config/topics/CURRENT"]) {
+            assert!(text.ends_with("-p /store/config -t topics -e /store/config/topics.json"), "{text}");
+        }
+        for text in said(&["config/metadata/CURRENT", "config/topics.json", "config/consumerOffset.json.bak"])
+        {
+            assert!(text.contains("subscriptionGroup.json"), "{text}");
+        }
+        assert!(said(&["consumequeue/CURRENT"]).iter().all(|text| text.contains("topics.json")));
+        let written = ["config/topics/CURRENT", "consumequeue/CURRENT", "config/topics.json"];
+        assert_eq!(said(&written), ["", ""], "they were written to files");
+    }
+
+    #[test]
+    fn a_store_of_controller_mode_becomes_a_replicas_only_after_it_has_served_as_a_classic_one() {
+        let disk =
+            disk_with(&["epochFileCheckpoint", "brokerIdentity", "abort", "commitlog/00000000000000000000"]);
+        let [classic, replica] = said(&disk);
+        assert_eq!(classic, None);
+        assert!(
+            replica.is_some_and(|text| text.contains("controller mode") && text.contains("mqbroker import"))
+        );
+        let checkpoint = [&[0; MARK_AT][..], b"TRIREME9"].concat();
+        replace_file(&disk, Path::new("/store/checkpoint"), &checkpoint).unwrap();
+        assert_eq!(said(&disk), [None, None]);
+    }
 }

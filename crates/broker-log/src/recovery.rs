@@ -1,5 +1,7 @@
 //! How a log has come to its present end (docs/adr/0069-loss-epochs.md).
 
+use store_dir::Origin;
+
 /// What is known of a log that begins to serve. Its owner decides from this what happens to the progress of consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recovery {
@@ -18,4 +20,15 @@ pub enum Recovery {
         /// Whether every member reads a log in which queues leave a gap.
         allows_gaps: bool,
     },
+}
+
+impl From<Origin> for Recovery {
+    fn from(origin: Origin) -> Self {
+        match origin {
+            Origin::Original => Self::Restart,
+            Origin::Unmarked => Self::Import,
+            Origin::Copy => Self::Copy,
+            Origin::Restored | Origin::Backup => Self::Restore,
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use daemon::DaemonError;
 use disk::DiskError;
 use store::StoreError;
+use store_dir::Refusal;
 
 use crate::log_position::LogPosition;
 
@@ -100,16 +101,8 @@ pub enum ImportError {
     OtherBroker { address: String, what: String },
 
     // the new store
-    #[error("{} is not empty, and holds no import of this store: choose another directory with --to", path.display())]
-    TargetForeign { path: PathBuf },
-    #[error("another import writes to {}: wait for it, or stop it", path.display())]
-    TargetLocked { path: PathBuf },
-    #[error(
-        "a broker has been started on {}, so it may hold messages that the old store lacks: delete it to import again, or choose \
-         another directory with --to",
-        path.display()
-    )]
-    TargetUsed { path: PathBuf },
+    #[error(transparent)]
+    Target(#[from] Refusal),
     #[error(
         "{} holds the finished import, and --join is for the other replicas. If another replica is newer, delete this directory first",
         path.display()

@@ -10,11 +10,11 @@ use disk::Disk;
 use protocol::topic;
 use runtime::Runtime;
 use store::{MessageStore, StoreConfig};
+use store_dir::Overlay;
 
 use crate::error::{ImportError, size};
 use crate::host::Host;
 use crate::log_position::LogPosition;
-use crate::overlay::Overlay;
 use crate::queue_ends::SourceQueues;
 use crate::rehearsal::{Comparison, Rehearsal, RocketMq};
 use crate::running::{POPS_IN_ROCKSDB, Running};
@@ -102,7 +102,7 @@ impl Import<'_> {
         if own > imported {
             return Err(ImportError::NewerThanImported { own, imported });
         }
-        let mut target = Target::take(&self.disk, &self.target, &source.root)?;
+        let mut target = Target::take(&self.disk, &self.target, &self.store, &source.root)?;
         if matches!(target.state.stage, Stage::Finished(_)) {
             return Err(ImportError::JoinOfImported { path: target.path });
         }
@@ -130,9 +130,9 @@ impl Import<'_> {
             return Err(ImportError::Unsupported { path: source.root.clone(), what: POPS_IN_ROCKSDB });
         }
         check_tables(&*self.disk, self.settings, source)?;
-        let mut target = Target::take(&self.disk, &self.target, &source.root)?;
+        let mut target = Target::take(&self.disk, &self.target, &self.store, &source.root)?;
         target.enter(Stage::Copying)?;
-        let store = target.open_store(&self.disk, &self.store, &self.runtime)?;
+        let store = target.open_store(&self.runtime)?;
         let mode = match source.mode {
             Mode::Classic => "broker",
             Mode::Controller => "broker in controller mode",
@@ -205,7 +205,7 @@ impl Import<'_> {
             self.host.say(&format!("To finish the import, {last_steps}. {ready}"));
             return Ok(Outcome::Partial);
         }
-        let store = target.open_store(&self.disk, &self.store, &self.runtime)?;
+        let store = target.open_store(&self.runtime)?;
         let mut is_following = false;
         loop {
             source = Source::open(&*self.disk, self.settings)?;
@@ -289,7 +289,7 @@ impl Import<'_> {
             Running::ask(self.host, self.settings, log_end_min).map(|running| target.state.running = running);
         target.state.has_users_of_proxy = has_users_of_proxy(&*self.disk, self.settings, fetched.as_ref());
         target.enter(Stage::Copying)?;
-        let store = target.open_store(&overlay, &self.store, &self.runtime)?;
+        let store = target.open_on_overlay(&overlay, &self.runtime)?;
         let mut totals = target.state.queues.clone();
         let mut completed = self.complete(
             (&*overlay, &target.path),

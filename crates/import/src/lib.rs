@@ -10,7 +10,6 @@ mod host;
 mod import;
 mod light_queues;
 mod log_position;
-mod overlay;
 mod progress;
 mod queue_ends;
 mod rehearsal;

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use disk::{Disk, DiskLock, OpenHow, check_link, read_whole};
+use store_dir::mark;
 
 use crate::dledger::{self, long};
 use crate::error::{ImportError, failed};
@@ -25,7 +26,7 @@ const UNSUPPORTED: [(&str, &str); 3] = [
         "compaction/compactionLog",
         "Trireme has no topics with cleanup.policy=COMPACTION. Delete these topics first, and then this directory, which RocketMQ leaves",
     ),
-    ("raft", "this is the store of a Trireme replica"),
+    (mark::RAFT, "this is the store of a Trireme replica"),
 ];
 
 /// How the broker replicated its log.
@@ -76,7 +77,7 @@ impl Source {
     pub(crate) fn open(disk: &dyn Disk, settings: &Settings) -> Result<Self, ImportError> {
         let config = &settings.config;
         let root = config.root_dir();
-        if !disk.exists(&root.join("checkpoint")) {
+        if !disk.exists(&root.join(mark::CHECKPOINT)) {
             return Err(ImportError::NoStore { path: root });
         }
         for (name, what) in UNSUPPORTED {
@@ -88,7 +89,7 @@ impl Source {
         refuse_light_queues(disk, config)?;
         crate::refuse_tiered_data(disk, config)?;
         let (is_running, lock) = lock(disk, &root)?;
-        let checkpoint = read_whole(disk, &root.join("checkpoint"))?.unwrap_or_default();
+        let checkpoint = read_whole(disk, &root.join(mark::CHECKPOINT))?.unwrap_or_default();
         let (mode, dledger_data) = mode(disk, settings)?;
         check_directories(
             disk,
@@ -130,7 +131,7 @@ impl Source {
                 dledger_data
             },
             is_running,
-            is_clean: !disk.exists(&root.join("abort")),
+            is_clean: !disk.exists(&root.join(mark::ABORT)),
             flushed_ms: long(&checkpoint, 0).unwrap_or(0).cast_signed(),
             confirmed: u64::try_from(long(&checkpoint, 32).unwrap_or(0).cast_signed()).unwrap_or(0),
             root,
@@ -165,7 +166,7 @@ impl Source {
 
 /// Whether RocketMQ runs on the store, and otherwise its lock.
 fn lock(disk: &dyn Disk, root: &Path) -> Result<(bool, Option<DiskLock>), ImportError> {
-    let path = root.join("lock");
+    let path = root.join(mark::LOCK);
     if !disk.exists(&path) {
         return Ok((false, None));
     }
@@ -175,7 +176,7 @@ fn lock(disk: &dyn Disk, root: &Path) -> Result<(bool, Option<DiskLock>), Import
         // A read-only store cannot be locked. Without `abort` it was closed.
         Err(error)
             if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
-                && !disk.exists(&root.join("abort")) =>
+                && !disk.exists(&root.join(mark::ABORT)) =>
         {
             Ok((false, None))
         }

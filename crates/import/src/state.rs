@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use disk::{Disk, bak_path, read_whole, replace_file};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use store_dir::mark;
 
 use crate::error::ImportError;
 use crate::running::Running;
@@ -15,8 +16,6 @@ use crate::source_reader::Cursor;
 use crate::tables::run_of;
 use crate::tally::{ByQueue, Tally};
 
-/// The name of the file. A replica that finds it forms its group only with all members.
-pub(crate) const STATE_FILE: &str = "import.json";
 /// So many bytes after the end of a log change when an entry is appended.
 const AFTER_END_BYTES: usize = 128;
 
@@ -116,11 +115,11 @@ impl State {
     }
 
     pub(crate) fn load(disk: &dyn Disk, store: &Path) -> Result<Option<Self>, ImportError> {
-        load_json(disk, &store.join(STATE_FILE))
+        load_json(disk, &store.join(mark::IMPORT))
     }
 
     pub(crate) fn save(&self, disk: &dyn Disk, store: &Path) -> Result<(), ImportError> {
-        save_json(disk, &store.join(STATE_FILE), self)
+        save_json(disk, &store.join(mark::IMPORT), self)
     }
 }
 

@@ -7,17 +7,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use disk::{Disk, DiskError, DiskLock};
+use disk::{Disk, DiskError, take_directory};
 use protocol::message::MessageView;
 use runtime::Runtime;
 use store::{FlushDiskType, Hooks, MessageStore, NoListener, SPACER, StoreConfig, StoreError};
+use store_dir::{OwnedStore, Purpose, Refusal, StoreDir};
 
-use crate::error::{ImportError, failed, size};
+use crate::error::{ImportError, size};
 use crate::host::Host;
 use crate::queue_ends::repeats_offset_zero;
 use crate::source::Source;
 use crate::source_reader::{Cursor, SourceReader};
-use crate::state::{STATE_FILE, Stage, State, absolute};
+use crate::state::{Stage, State, absolute};
 use crate::tally::{QUEUE_OFFSET_AT, Round, has_queue_of};
 
 /// A round ends after this many bytes, and at the end of a segment.
@@ -29,87 +30,69 @@ const ROCKETMQ_FORCED_PERCENT_MAX: u8 = 85;
 const MARGIN_PERCENT: u8 = 2;
 /// How many chunks may wait for the store.
 const IN_FLIGHT_MAX: usize = 8;
-const LOCK_FILE: &str = "import.lock";
-/// A replica creates the first at its start, and a master the second.
-const SIGNS_OF_USE: [&str; 2] = ["raft", "origin"];
 
 /// The directory of the new store, locked.
 pub(crate) struct Target {
     pub(crate) path: PathBuf,
     pub(crate) state: State,
-    disk: Arc<dyn Disk>,
-    _lock: DiskLock,
+    config: StoreConfig,
+    directory: OwnedStore,
 }
 
 impl Target {
     /// Takes a directory that is missing, empty, or holds an import of this source which no broker has used.
-    pub(crate) fn take(disk: &Arc<dyn Disk>, path: &Path, source: &Path) -> Result<Self, ImportError> {
-        let path = absolute(path);
-        disk.create_dir_all(&path).map_err(failed("create", &path))?;
-        let is_own = |name: &str| name.starts_with(STATE_FILE) || [LOCK_FILE, "lost+found"].contains(&name);
-        let is_empty =
-            disk.list(&path).map_err(failed("list", &path))?.iter().all(|entry| is_own(&entry.name));
-        if !State::load(&**disk, &path)?
-            .map_or(is_empty, |state| state.source == absolute(source) && state.source != path)
-        {
-            return Err(ImportError::TargetForeign { path });
-        }
-        if SIGNS_OF_USE.iter().any(|name| disk.exists(&path.join(name))) {
-            return Err(ImportError::TargetUsed { path });
-        }
-        let lock = match disk.lock(&path.join(LOCK_FILE)) {
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                return Err(ImportError::TargetLocked { path });
-            }
-            lock => lock.map_err(failed("lock", &path))?,
-        };
-        let state = State::load(&**disk, &path)?.unwrap_or_else(|| State::new(source));
-        Ok(Self { path, state, disk: Arc::clone(disk), _lock: lock })
-    }
-
-    pub(crate) fn enter(&mut self, stage: Stage) -> Result<(), ImportError> {
-        self.state.stage = stage;
-        self.state.save(&*self.disk, &self.path)
-    }
-
-    /// Removes what was copied, and leaves an empty log.
-    pub(crate) fn clear(&mut self) -> Result<(), ImportError> {
-        self.state = State::new(&self.state.source);
-        self.enter(Stage::Copying)?;
-        for entry in self.disk.list(&self.path).map_err(failed("list", &self.path))? {
-            let path = self.path.join(&entry.name);
-            if !entry.name.starts_with(STATE_FILE)
-                && ![LOCK_FILE, "lost+found"].contains(&entry.name.as_str())
-            {
-                let removed = if entry.is_directory {
-                    self.disk.remove_dir_all(&path)
-                } else {
-                    self.disk.remove(&path)
-                };
-                removed.map_err(failed("remove", &path))?;
-            }
-        }
-        let log = self.path.join("commitlog");
-        self.disk.create_dir_all(&log).map_err(failed("create", &log))
-    }
-
-    /// Opens the store, on its own disk or on an overlay. It deletes nothing: the comparison needs every message, and retention is the broker's.
-    pub(crate) fn open_store(
-        &self,
+    pub(crate) fn take(
         disk: &Arc<dyn Disk>,
+        path: &Path,
         config: &StoreConfig,
-        runtime: &Runtime,
-    ) -> Result<Arc<MessageStore>, ImportError> {
+        source: &Path,
+    ) -> Result<Self, ImportError> {
+        let (path, source) = (absolute(path), absolute(source));
+        // This process may hold the lock of the source.
+        if path == source {
+            return Err(Refusal::NoImport { path }.into());
+        }
         let mut config = StoreConfig {
-            root: self.path.clone(),
+            root: path.clone(),
             commit_log: None,
             flush: FlushDiskType::Async,
             ..config.clone()
         };
+        // The comparison needs every message, and retention is the broker's.
         (config.retention.forced_enabled, config.retention.reserved_hours) = (false, u64::MAX);
-        // After a failure of the disk the store refuses the next call.
-        let hooks = Hooks::new(Arc::new(NoListener), Arc::new(|_| {}), runtime.clone());
-        Ok(MessageStore::open(config, Arc::clone(disk), hooks)?)
+        let directory = StoreDir::lock(disk, config.clone())?.own(Purpose::Import(&source))?;
+        let state = State::load(&**disk, &path)?.unwrap_or_else(|| State::new(&source));
+        Ok(Self { path, state, config, directory })
+    }
+
+    fn disk(&self) -> &dyn Disk {
+        &**self.directory.disk()
+    }
+
+    pub(crate) fn enter(&mut self, stage: Stage) -> Result<(), ImportError> {
+        self.state.stage = stage;
+        self.state.save(self.disk(), &self.path)
+    }
+
+    /// Removes what earlier runs have copied, and leaves an empty log.
+    pub(crate) fn clear(&mut self) -> Result<(), ImportError> {
+        self.state = State::new(&self.state.source);
+        self.enter(Stage::Copying)?;
+        self.directory.clear()?;
+        Ok(take_directory(self.disk(), &self.directory.facts().log)?)
+    }
+
+    pub(crate) fn open_store(&self, runtime: &Runtime) -> Result<Arc<MessageStore>, ImportError> {
+        Ok(self.directory.open_store(hooks(runtime))?)
+    }
+
+    /// Opens the store for a rehearsal.
+    pub(crate) fn open_on_overlay(
+        &self,
+        overlay: &Arc<dyn Disk>,
+        runtime: &Runtime,
+    ) -> Result<Arc<MessageStore>, ImportError> {
+        Ok(MessageStore::open(self.config.clone(), Arc::clone(overlay), hooks(runtime))?)
     }
 
     /// Refuses a copy that would make a broker on this disk delete messages early, RocketMQ included.
@@ -122,7 +105,7 @@ impl Target {
             percent = percent.min(ROCKETMQ_FORCED_PERCENT_MAX).saturating_sub(MARGIN_PERCENT);
         }
         let space =
-            self.disk.space(&self.path).map_err(|error| DiskError::io("measure", &self.path, error))?;
+            self.disk().space(&self.path).map_err(|error| DiskError::io("measure", &self.path, error))?;
         if bytes > 0 && space.used + bytes > (space.used + space.available) / 100 * u64::from(percent) {
             return Err(ImportError::NoSpace { path: self.path.clone(), bytes, percent });
         }
@@ -139,7 +122,7 @@ impl Target {
         percent: u8,
         after_round: &mut dyn FnMut(u64) -> Result<(), ImportError>,
     ) -> Result<(Cursor, Option<u64>), ImportError> {
-        let disk = Arc::clone(&self.disk);
+        let disk = Arc::clone(self.directory.disk());
         let begin = || if store.commit_log_max() > 0 { store.commit_log_min() } else { source.start() };
         let cursor = self.state.cursor.unwrap_or_else(|| Cursor::at(begin()));
         let has_lost = self.state.cursor.is_some() && store.commit_log_max() < cursor.position;
@@ -181,7 +164,7 @@ impl Target {
             let repeats_zero = |message: &MessageView<'_>, round: &Round| {
                 let follows_others = || round.has_queue_of(message) || has_queue_of(totals, message);
                 if message.queue_offset == 0 && follows_others() {
-                    repeats_offset_zero(&*self.disk, source, message)
+                    repeats_offset_zero(self.disk(), source, message)
                 } else {
                     Ok(false)
                 }
@@ -211,7 +194,7 @@ impl Target {
             store.flush()?;
             round.compare((store, &self.path), start..reader.cursor.position, &mut self.state.queues)?;
             self.state.cursor = Some(reader.cursor);
-            self.state.save(&*self.disk, &self.path)?;
+            self.state.save(self.disk(), &self.path)?;
         }
         Ok(has_more)
     }
@@ -219,6 +202,11 @@ impl Target {
     fn diverged(&self, position: u64) -> ImportError {
         ImportError::Diverged { path: self.path.clone(), position }
     }
+}
+
+/// After a failure of the disk the store refuses the next call.
+fn hooks(runtime: &Runtime) -> Hooks {
+    Hooks::new(Arc::new(NoListener), Arc::new(|_| {}), runtime.clone())
 }
 
 /// Gives a message the queue offset 1. The store takes 0 for the start of a recreated topic, and drops the queue's earlier

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use config::{Identity, LiveConfig};
 use daemon::Tasks;
-use disk::{Disk, Reserve};
+use disk::Reserve;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use protocol::body::HARuntimeInfo;
@@ -14,9 +14,9 @@ use remoting::event_loop_tick::{self, AtEnd};
 use runtime::watch;
 use runtime::{Runtime, Worker, critical};
 use store::{MessageStore, Put};
+use store_dir::OwnedStore;
 
 use super::ha::{Ha, HaRole, SlaveRole};
-use super::origin;
 use super::state_files::{Effects, StateFiles};
 use crate::state::{Change, Stamp, TableId};
 use crate::{
@@ -36,7 +36,7 @@ pub(crate) struct LocalParts {
     pub(crate) network: net::Network,
     pub(crate) ha_listener: Option<net::Listener>,
     pub(crate) reserve: Arc<Reserve>,
-    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) directory: Arc<OwnedStore>,
 }
 
 /// A master's log, or a slave's copy of one.
@@ -59,8 +59,9 @@ pub(crate) struct LocalLog {
     writer: Mutex<Option<Worker>>,
     /// Space for what retention and a shutdown have to write on a full disk.
     reserve: Arc<Reserve>,
-    /// The disk of the file `origin`, if a master has recorded what that file said.
-    origin_disk: Option<Arc<dyn Disk>>,
+    directory: Arc<OwnedStore>,
+    /// Whether a master has recorded what the file `origin` said.
+    is_original: bool,
 }
 
 impl Debug for LocalLog {
@@ -83,7 +84,7 @@ impl LocalLog {
             network,
             ha_listener,
             reserve,
-            disk,
+            directory,
         } = parts;
         let appended = Arc::clone(&store);
         let append_at_end: AtEnd = Arc::new(move || critical("an append", || appended.append_here()));
@@ -106,16 +107,16 @@ impl LocalLog {
             gathering: Mutex::default(),
             writer: Mutex::default(),
             reserve,
-            origin_disk: None,
+            directory,
+            is_original: false,
         };
-        log.recover(disk)?;
+        log.recover()?;
         Ok(Arc::new(log))
     }
 
     /// Brings the tables into line with the log, durably: after a kill, new messages would hide the reason for the changes.
-    fn recover(&mut self, disk: Arc<dyn Disk>) -> Result<(), OperationError> {
-        let root = self.config.get().root_dir();
-        let recovery = if self.is_leader() { origin::recovery_of(&*disk, &root) } else { Recovery::Slave };
+    fn recover(&mut self) -> Result<(), OperationError> {
+        let recovery = if self.is_leader() { self.directory.facts().origin.into() } else { Recovery::Slave };
         let mut corrections = self.owner.reconcile(&self.store, recovery);
         if recovery == Recovery::Slave {
             // The tables that a slave copies refer to its master's log. That of lite groups is corrected all the same: it has
@@ -124,7 +125,7 @@ impl LocalLog {
                 self.files.files().filter(|(id, file)| file.sync_code().is_none() || *id == TableId::Lite);
             let own: Vec<_> = own.map(|(table, _)| table).collect();
             corrections.retain(|change| own.contains(&change.table));
-            if let Err(error) = origin::disown(&*disk, &root) {
+            if let Err(error) = self.directory.mark_slave() {
                 tracing::warn!(%error, "failed to write the file origin; consumers may skip messages if this slave becomes the master");
             }
         }
@@ -137,7 +138,7 @@ impl LocalLog {
             Err(error) => return Err(error.into()),
         }
         match tables.into_iter().try_for_each(|table| self.files.write_now(table)) {
-            Ok(()) => self.origin_disk = (recovery != Recovery::Slave).then_some(disk),
+            Ok(()) => self.is_original = recovery != Recovery::Slave,
             Err(error) => {
                 tracing::warn!(%error, "failed to save the corrected offsets; a crash would undo the corrections")
             }
@@ -148,8 +149,9 @@ impl LocalLog {
 
     /// Makes all copies of the store that exist now differ from it.
     fn renew_origin(&self) {
-        let Some(disk) = &self.origin_disk else { return };
-        if let Err(error) = origin::renew(&**disk, &self.config.get().root_dir()) {
+        if self.is_original
+            && let Err(error) = self.directory.mark_original()
+        {
             tracing::warn!(%error, "failed to write the file origin; a restore of this store may not be noticed");
         }
     }
@@ -202,6 +204,7 @@ impl LocalLog {
         if is_released {
             self.reserve.refill(0);
         }
+        self.directory.release();
         noted?;
         closed?;
         Ok(written?)

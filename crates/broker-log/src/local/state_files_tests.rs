@@ -5,6 +5,7 @@ use disk::MemDisk;
 use futures_util::FutureExt;
 use protocol::message::{MessageFields, encode_record};
 use store::{FlushDiskType, Hooks, NoListener, Put, StoreConfig};
+use store_dir::{Mode, Purpose, StoreDir};
 
 use super::*;
 use crate::local::ha::HaRole;
@@ -225,6 +226,7 @@ fn a_stop_closes_the_store_and_writes_the_files_after_an_error() {
     // Consumers reported an offset that no table takes.
     let wrong = Change { table: TableId::Users, bytes: Vec::new() };
     let config = Config::default();
+    let directory = StoreDir::lock(&(disk.clone() as _), StoreConfig::new(ROOT)).unwrap();
     let log = LocalLog::open(LocalParts {
         store: effects.store,
         files,
@@ -236,7 +238,7 @@ fn a_stop_closes_the_store_and_writes_the_files_after_an_error() {
         network: net::Network::Tcp,
         ha_listener: None,
         reserve: Arc::new(disk::Reserve::new(disk.clone(), Path::new(ROOT), 0)),
-        disk: disk.clone(),
+        directory: Arc::new(directory.own(Purpose::Serve(&Mode::Master)).unwrap()),
     })
     .unwrap();
     let abort = Path::new(ROOT).join("abort");

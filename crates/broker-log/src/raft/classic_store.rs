@@ -4,31 +4,32 @@ use std::sync::Arc;
 
 use config::Config;
 use disk::{Bug, Disk, planted};
-use store::{Hooks, MessageStore, StoreError};
+use store::{Hooks, StoreError};
+use store_dir::{OwnedStore, Refusal, mark};
 
-use super::replica::DIRECTORY;
 use super::state_file::StateFile;
-use crate::local::{StateFiles, recovery_of};
+use crate::local::StateFiles;
 use crate::state::{Extent, Tables};
-use crate::{LogOwner, OperationError, Recovery, ReplicaError, StoreOrigin, store_config};
+use crate::{LogOwner, OperationError, Recovery, ReplicaError, StoreOrigin};
 
 /// Turns a classic store into a replica's in place: recovers it once more as a classic one, and saves its tables where a replica
 /// expects its own. Returns the end of the store. Each start repeats this until a group has adopted the store, because it may have
 /// been used as a classic one again in between.
 pub(super) fn inherit(
     config: &Config,
-    disk: &Arc<dyn Disk>,
+    directory: &OwnedStore,
     hooks: &Hooks,
     tables: &Arc<Tables>,
     owner: &dyn LogOwner,
 ) -> Result<u64, OperationError> {
+    let disk = directory.disk();
     if !disk.exists(&config.commit_log_dir()) {
         return Ok(0);
     }
-    let classic = MessageStore::open(store_config::store_config(config), Arc::clone(disk), hooks.clone());
+    let classic = directory.open_store(hooks.clone());
     let classic = classic.map_err(|error| match error {
         StoreError::GroupLog { position } => {
-            ReplicaError::RaftFilesLost { path: config.root_dir().join(DIRECTORY), position }.into()
+            Refusal::RaftFilesLost { path: config.root_dir().join(mark::RAFT), position }.into()
         }
         error => OperationError::from(error),
     })?;
@@ -37,7 +38,7 @@ pub(super) fn inherit(
         StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
         owner.store_opened(&classic, StoreOrigin::Classic)?;
         // The group knows nothing of a gap that a queue has yet to leave.
-        let recovery = match (recovery_of(&**disk, &config.root_dir()), classic.settle_gaps()?) {
+        let recovery = match (Recovery::from(directory.facts().origin), classic.settle_gaps()?) {
             (Recovery::Restart | Recovery::Import, true) => Recovery::Copy,
             (recovery, _) => recovery,
         };

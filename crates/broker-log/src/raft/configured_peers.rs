@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 impl RaftReplica {
     /// Checks, before a replica belongs to a group, whether it has the id that its file says, and whether the group exists
     /// already.
-    pub(crate) async fn check_place(&self) -> Result<(), OperationError> {
+    pub(super) async fn check_place(&self) -> Result<(), OperationError> {
         let mut status = self.log.status();
         if is_settled(&status.borrow()) {
             return Ok(());

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use config::number_of;
 use raft_log::{Bootstrap, GroupError};
+use store_dir::Origin;
 
 use super::replica::RaftReplica;
 
@@ -44,14 +45,16 @@ impl RaftReplica {
                                 "the group exists already; waiting for its leader. If all of that group is lost, empty the store of each replica"
                             ),
                             GroupError::HasRecords { .. }
-                                if self.is_of_import && self.log.holds_classic_store() =>
+                                if self.directory.facts().is_import && self.log.holds_classic_store() =>
                             {
                                 tracing::error!(
                                     %error,
                                     "two replicas were imported. Keep the newer one; on the other, delete the new store and run mqbroker import --join"
                                 )
                             }
-                            GroupError::HasRecords { .. } if self.is_restored => {
+                            GroupError::HasRecords { .. }
+                                if self.directory.facts().origin == Origin::Restored =>
+                            {
                                 tracing::error!(%error, "two replicas have a store. Restore only one, and empty the stores of the others")
                             }
                             error => tracing::info!(%error, "the group cannot be formed yet"),
@@ -63,7 +66,12 @@ impl RaftReplica {
         }
     }
 
+    /// After an import one member has the messages, so no majority forms the group without it.
     fn bootstrap(&self, now: Instant, with_majority: Instant) -> Bootstrap {
-        if now >= with_majority && !self.is_of_import { Bootstrap::Majority } else { Bootstrap::Everybody }
+        if now >= with_majority && !self.directory.facts().is_import {
+            Bootstrap::Majority
+        } else {
+            Bootstrap::Everybody
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! What the configuration says of a replica and its group.
 
 use config::{Config, RaftKeys, RaftPeer, number_of};
+use store_dir::Replica;
 
 use crate::{OperationError, ReplicaError};
 
@@ -23,4 +24,23 @@ pub fn check_keys(config: &Config) -> Result<(), OperationError> {
         return Err(ReplicaError::SegmentTooSmall { bytes, least }.into());
     }
     Ok(())
+}
+
+/// The replica to which the store of this configuration must belong.
+pub(crate) fn replica_of(config: &Config, broker: &str) -> Result<Replica, OperationError> {
+    check_keys(config)?;
+    let (_, me, node) = members(&config.raft)?;
+    Ok(Replica {
+        group: config.raft.group.clone(),
+        log_name: log_name(&config.raft, broker),
+        self_id: me.id,
+        node,
+        segment_bytes: config.store.commit_log_segment.0,
+    })
+}
+
+/// The name that all members share. It contains brokerName: a replica with a mistyped one would present its messages as those
+/// of another broker, and consumers would read everything twice.
+pub(super) fn log_name(keys: &RaftKeys, broker: &str) -> String {
+    format!("{} of broker {broker}", keys.group)
 }

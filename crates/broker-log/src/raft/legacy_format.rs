@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use raft_log::{ApplySink, LegacyLog, SinkError, Translate};
 use store::{Hooks, MessageStore, NoListener};
+use store_dir::OwnedStore;
 
 use super::apply::{Applier, Sink};
 use super::snapshot::{Ends, QueueEnds, encode_snapshot};
 use super::start_log::LogParts;
 use super::state_file::StateFile;
 use crate::state::{Change, CopiedTables, Stamp, StateError, Tables, encode_changes};
-use crate::store_config;
 use crate::{LogOwner, OperationError, ReplicaError, StoreOrigin};
 
 /// One command of the first format, as its reader understands it.
@@ -90,16 +90,18 @@ impl Translate for Translation<'_> {
 }
 
 /// Converts the files of a log in the first format to today's, if this is one. Its entries then are the beginning of a log.
-pub(super) fn bring_up_to_date(parts: &LogParts<'_>, state: &dyn LegacyState) -> Result<(), OperationError> {
-    let (config, disk, segments) = (parts.config, parts.disk, parts.segments);
+pub(super) fn bring_up_to_date(
+    directory: &OwnedStore,
+    parts: &LogParts<'_>,
+    state: &dyn LegacyState,
+) -> Result<(), OperationError> {
+    let (config, disk, segments) = (parts.config, &parts.disk, &parts.segments);
     let log = LegacyLog::open(&parts.log_config(), &config.raft.group, disk, segments);
     let Some(log) = log? else { return Ok(()) };
     // The next write to the store returns the error too, and then the command fails.
     let fatal = |error: &store::StoreError| tracing::error!(%error, "the store failed");
     let hooks = Hooks::new(Arc::new(NoListener), Arc::new(fatal), parts.runtime.clone());
-    let store_config = store_config::store_config(config);
-    // This locks the directory: nothing is changed while a broker runs on it.
-    let store = MessageStore::open_on(Arc::clone(segments), store_config, Arc::clone(disk), hooks)?;
+    let store = directory.open_store_on(segments, hooks)?;
     let mut file = StateFile::new(Arc::clone(disk), config);
     // The log has everything that the file of the tables contains.
     let saved = file.load().ok().flatten();

@@ -54,15 +54,15 @@ pub use group_clock::GroupClock;
 pub use group_history::Failover;
 pub use integrity::{IntegrityStatus, Standing};
 pub use keys::check_keys;
+pub(crate) use keys::replica_of;
 pub use leader_state::{Inside, TransferGuard};
 pub use legacy_format::{LegacyCommand, LegacyState};
 pub use log_start::LogStart;
-pub(crate) use new_group::BACKUP_MARK;
-pub use new_group::{Asking, NewGroupParts, Recovered, begin_new_group, kept_identity};
-pub(crate) use replica::DIRECTORY;
+pub use new_group::{Asking, NewGroupParts, Recovered, begin_new_group};
 pub use replica::RaftReplica;
 pub use replica_addresses::ReplicaAddresses;
 pub use snapshot::QueueEnds;
+pub(crate) use startup::ReplicaParts;
 pub use version_table::VersionTable;
 
 /// `store` reads the log that `raft-log` writes. Neither depends on the other, so the constants that both use are compared here.

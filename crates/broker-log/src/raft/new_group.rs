@@ -4,32 +4,25 @@
 use std::sync::Arc;
 
 use config::Config;
-use disk::{Disk, DiskError};
+use disk::Disk;
 use net::Network;
 use raft_log::NewGroup;
 use raft_rules::{GroupIdentity, TakeOverRefused};
 use runtime::Runtime;
 use store::Record;
+use store_dir::{Facts, Origin, Purpose, StoreDir, decide, mark};
 
-use super::keys::members;
+use super::keys::replica_of;
 use super::legacy_format::{LegacyState, bring_up_to_date};
-use super::replica::DIRECTORY;
 use super::salvage::salvage;
-use super::start_log::{LogParts, open_segments};
-use crate::{OperationError, ReplicaError, half_store};
+use super::start_log::LogParts;
+use crate::{OperationError, ReplicaError};
 
-/// The file in Raft's directory by which `mqadmin backup` marks a copy.
-pub(crate) const BACKUP_MARK: &str = "backup";
-/// The file in Raft's directory that marks a superseded store which runs again. It may have the only copy of messages that have expired.
-pub(super) const RESCUE_MARK: &str = "rescue";
-
-/// The store that begins a new group, which must not be in use.
+/// The replica that begins a new group.
 #[derive(Clone, Copy)]
 pub struct NewGroupParts<'a> {
     /// Its configuration.
     pub config: &'a Config,
-    /// Its disk.
-    pub disk: &'a Arc<dyn Disk>,
     /// Time and random numbers.
     pub runtime: &'a Runtime,
     /// Reaches the other members.
@@ -64,69 +57,48 @@ pub struct Recovered {
     pub last_message_ms: Option<i64>,
 }
 
-/// The identity of the group in which a stopped store last ran.
-pub fn kept_identity(config: &Config, disk: &Arc<dyn Disk>) -> GroupIdentity {
-    raft_log::kept_identity(disk, &config.root_dir().join(DIRECTORY))
-}
-
 /// Asks the other members, and prepares the store unless that would do harm. With `lost`, a damaged log is salvaged, and `lost` gets a
 /// line for each part that is given up, and for each message in it.
 pub async fn begin_new_group(
+    mut directory: StoreDir,
     parts: NewGroupParts<'_>,
     asking: Asking,
     lost: Option<fn(&str)>,
 ) -> Result<Result<Recovered, TakeOverRefused>, OperationError> {
-    let NewGroupParts { config, disk, runtime, network, legacy_format, known_generation } = parts;
+    let NewGroupParts { config, runtime, network, legacy_format, known_generation } = parts;
     if !config.raft.enabled {
         return Err(ReplicaError::NotAReplica.into());
     }
-    if let Some(half) = half_store::find(config, disk, &config.root_dir().join(DIRECTORY))? {
-        return Err(half.into());
+    let broker = config.identity().broker;
+    let replica = replica_of(config, &broker)?;
+    let purpose = Purpose::BeginGroup(&replica);
+    let open =
+        |disk: &Arc<dyn Disk>, facts: &Facts| LogParts::open(config, &broker, disk, facts, runtime, network);
+    if decide(directory.facts(), purpose)?.converts_log {
+        let owned = directory.own(purpose)?;
+        bring_up_to_date(&owned, &open(owned.disk(), owned.facts())?, legacy_format)?;
+        directory = owned.look_again();
     }
-    let failed = |error| OperationError::Disk(Arc::new(error));
-    let lock = || {
-        let path = config.root_dir().join("lock");
-        disk.lock(&path).map_err(|error| match error.kind() {
-            std::io::ErrorKind::WouldBlock => failed(DiskError::Locked { path }),
-            _ => failed(DiskError::io("lock", &path, error)),
-        })
-    };
-    let held = lock()?;
-    let directory = config.root_dir().join(DIRECTORY);
-    let segments = open_segments(config, disk, &directory)?;
-    let identity = config.identity();
-    let (peers, me, number) = members(&config.raft)?;
-    let parts = LogParts {
-        config,
-        disk,
-        segments: &segments,
-        peers: &peers,
-        me: &me,
-        broker: &identity.broker,
-        number,
-        directory,
-        prefix_end: 0,
-        runtime,
-        network,
-    };
-    // The store that reads the old log takes the lock itself.
-    drop(held);
-    bring_up_to_date(&parts, legacy_format)?;
-    let _held = lock()?;
-    let mark = parts.directory.join(BACKUP_MARK);
-    let is_backup = disk.exists(&mark);
-    let log_config = parts.repair_config();
-    let survey = raft_log::survey(&log_config, disk, &segments, is_backup, known_generation).await?;
-    let rescue_mark = parts.directory.join(RESCUE_MARK);
+
+    // Opening a log completes what a crash has interrupted. The store stays as it is until the members have answered.
+    let facts = directory.facts();
+    let stopped = open(&directory.overlay(), facts)?;
+    let (log_config, is_backup) = (stopped.repair_config(), facts.origin == Origin::Backup);
+    let survey =
+        raft_log::survey(&log_config, &stopped.disk, &stopped.segments, is_backup, known_generation).await?;
     let refused = match asking {
         Asking::First => survey.may_take_over().err(),
         Asking::Forced => survey.superseded_by.map(|generation| TakeOverRefused::Superseded { generation }),
-        Asking::Rescue if survey.superseded_by.is_some() || disk.exists(&rescue_mark) => None,
+        Asking::Rescue if survey.superseded_by.is_some() || facts.is_rescue => None,
         Asking::Rescue => Some(TakeOverRefused::NotRetired),
     };
     if let Some(refused) = refused {
         return Ok(Err(refused));
     }
+    drop(stopped);
+
+    let owned = directory.own(purpose)?;
+    let parts = open(owned.disk(), owned.facts())?;
     let survivor = survey.survivors.first().filter(|_| asking == Asking::First).map(|survivor| survivor.node);
     let salvaged = match lost {
         Some(mut lost) => salvage(&parts, survivor, Some(&mut lost))?,
@@ -138,13 +110,10 @@ pub async fn begin_new_group(
     let (is_forced, is_rescue) = (asking == Asking::Forced, asking == Asking::Rescue);
     let new = NewGroup { is_backup, is_forced, is_rescue, known_generation };
     if is_rescue {
-        disk::replace_file(&**disk, &rescue_mark, b"").map_err(failed)?;
+        owned.add_mark(mark::RESCUE, b"")?;
     }
-    let begun = raft_log::begin_new_group(&parts.log_config(), disk, &segments, new)?;
-    if is_backup {
-        let removed = disk.remove(&mark).and_then(|()| disk.sync_dir(&parts.directory));
-        removed.map_err(|error| failed(DiskError::io("remove", &mark, error)))?;
-    }
+    let begun = raft_log::begin_new_group(&parts.log_config(), &parts.disk, &parts.segments, new)?;
+    owned.remove_mark(mark::BACKUP)?;
     let last_message_ms = begun.last_records.and_then(|records| last_store_time(&records));
     Ok(Ok(Recovered { entries: begun.entries, identity: begun.identity, is_rescue, last_message_ms }))
 }

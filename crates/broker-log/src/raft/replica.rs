@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use raft_log::RaftLog;
 use runtime::{Runtime, watch};
 use store::MessageStore;
+use store_dir::OwnedStore;
 
 use super::answered::AnsweredPart;
 use super::apply::Applier;
@@ -26,15 +27,13 @@ use super::room_search::RoomSearch;
 use super::version_table::VersionTable;
 use crate::LogOwner;
 
-/// The directory of Raft's own files, under the store's root.
-pub(crate) const DIRECTORY: &str = "raft";
-
 /// A replica and its parts.
 pub struct RaftReplica {
     pub(super) name: String,
     /// This replica's Raft node: the number in its `dLegerSelfId`.
     pub(super) number: u64,
     pub(super) peers: Vec<RaftPeer>,
+    pub(super) directory: Arc<OwnedStore>,
     pub(super) log: Arc<RaftLog>,
     pub(super) store: Arc<MessageStore>,
     pub(super) state: Arc<LeaderState>,
@@ -66,10 +65,6 @@ pub struct RaftReplica {
     pub(super) history: Mutex<GroupHistory>,
     pub(super) name_servers: NameServers,
     pub(super) prepared: Mutex<Prepared>,
-    /// Whether one member has an imported store. Then no majority forms the group without it.
-    pub(super) is_of_import: bool,
-    /// Whether `mqbroker restore` wrote this store.
-    pub(super) is_restored: bool,
     /// Where the log was applied when this replica started.
     pub(super) opened_at: u64,
     pub(super) answered: Mutex<AnsweredPart>,

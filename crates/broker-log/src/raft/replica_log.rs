@@ -257,6 +257,7 @@ impl BrokerLog for RaftReplica {
             if is_released {
                 self.reserve.refill(0);
             }
+            self.directory.release();
             match closed {
                 Err(error) if error.is_full() => {
                     tracing::warn!(%error, "the queues were not saved; the next startup rebuilds them from the log");

@@ -23,10 +23,10 @@ pub(super) fn salvage(
     report: Option<&mut dyn FnMut(&str)>,
 ) -> Result<Result<(), TakeOverRefused>, OperationError> {
     let config = parts.repair_config();
-    if let Some((position, _)) = raft_log::damage(&config, parts.disk, parts.segments)? {
+    if let Some((position, _)) = raft_log::damage(&config, &parts.disk, &parts.segments)? {
         parts.complete_deletion(&config, position);
     }
-    let Some(salvage) = Salvage::plan(&config, parts.disk, parts.segments)? else {
+    let Some(salvage) = Salvage::plan(&config, &parts.disk, &parts.segments)? else {
         return Ok(Ok(()));
     };
     let lost = salvage.lost();
@@ -49,14 +49,14 @@ pub(super) fn salvage(
                 "Lost: {entries}, from {} to {} in the commit log",
                 positions.start, positions.end
             ));
-            if list_messages(parts.segments, positions, report)? == 0 {
+            if list_messages(&parts.segments, positions, report)? == 0 {
                 report(
                     "  no message is readable there. It may have held messages, or changes of topics, groups or offsets",
                 );
             }
         }
         if !salvage.needs_saved_state()? {
-            StateFile::new(Arc::clone(parts.disk), parts.config).remove()?;
+            StateFile::new(Arc::clone(&parts.disk), parts.config).remove()?;
         }
     }
     Ok(salvage.apply().map(Ok)?)

@@ -2,18 +2,19 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use config::{Config, FlushDiskType, RaftPeer, number_of};
 use disk::{Disk, Segments};
 use net::{Listener, Network};
-use raft_log::{Fatal, FlushMode, LogLabel, RaftLog, RaftLogConfig, RecoveredLog, Repaired, repair_serving};
+use raft_log::{Fatal, FlushMode, RaftLog, RaftLogConfig, RecoveredLog, Repaired, repair_serving};
 use runtime::Runtime;
 use store::{MessageStore, Record, SPACER};
+use store_dir::{Facts, mark};
 
 use super::apply::{Applier, Sink};
 use super::group_clock::GroupClock;
+use super::keys::{log_name, members};
 use super::log_start::LogStart;
 use super::name_server_answers::first_witness;
 use super::stamper::QueueStamper;
@@ -28,17 +29,15 @@ const REPEATED_MAX: u32 = 64;
 pub(super) fn open_segments(
     config: &Config,
     disk: &Arc<dyn Disk>,
-    directory: &Path,
+    facts: &Facts,
 ) -> Result<Arc<Segments>, OperationError> {
     let (log, bytes) = (config.commit_log_dir(), config.store.commit_log_segment.0);
-    let failed = |error| OperationError::Disk(Arc::new(error));
-    let label = LogLabel::read(&**disk, directory).ok().flatten();
-    if label.is_some_and(|label| label.has_voted && label.segment_bytes == bytes) {
-        for start in Segments::fill_gaps(&**disk, &log, bytes).map_err(failed)? {
+    if matches!(&facts.label, Ok(Some(label)) if label.has_voted) {
+        for start in Segments::fill_gaps(&**disk, &log, bytes)? {
             tracing::error!(start, "a segment of the commit log is missing or truncated");
         }
     }
-    Segments::open(Arc::clone(disk), log, bytes).map(Arc::new).map_err(failed)
+    Ok(Arc::new(Segments::open(Arc::clone(disk), log, bytes)?))
 }
 
 /// Whether these bytes are a sound message of a classic store at this position, or the spacer of an imported one.
@@ -52,25 +51,38 @@ fn is_record(bytes: &[u8], position: u64) -> bool {
 /// What a log is started with.
 pub(super) struct LogParts<'a> {
     pub(super) config: &'a Config,
-    pub(super) disk: &'a Arc<dyn Disk>,
-    pub(super) segments: &'a Arc<Segments>,
-    pub(super) peers: &'a [RaftPeer],
-    pub(super) me: &'a RaftPeer,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) segments: Arc<Segments>,
+    pub(super) peers: Vec<RaftPeer>,
+    pub(super) me: RaftPeer,
     /// The broker's name.
     pub(super) broker: &'a str,
     pub(super) number: u64,
-    pub(super) directory: PathBuf,
     pub(super) prefix_end: u64,
     pub(super) runtime: &'a Runtime,
     pub(super) network: &'a Network,
 }
 
-impl LogParts<'_> {
+impl<'a> LogParts<'a> {
+    /// Opens the segments, on the disk of the store's owner or on an overlay.
+    pub(super) fn open(
+        config: &'a Config,
+        broker: &'a str,
+        disk: &Arc<dyn Disk>,
+        facts: &Facts,
+        runtime: &'a Runtime,
+        network: &'a Network,
+    ) -> Result<Self, OperationError> {
+        let (peers, me, number) = members(&config.raft)?;
+        let (segments, disk) = (open_segments(config, disk, facts)?, Arc::clone(disk));
+        Ok(Self { config, disk, segments, peers, me, broker, number, prefix_end: 0, runtime, network })
+    }
+
     /// Repairs a damaged log before anything is built on it: a store that opens on a log with a hole would take the hole for the
     /// end, and truncate its queues. Returns `None` if it was not damaged.
     pub(super) async fn repair_if_damaged(&self) -> Result<Option<Repaired>, OperationError> {
         let config = self.repair_config();
-        let damage = || raft_log::damage(&config, self.disk, self.segments);
+        let damage = || raft_log::damage(&config, &self.disk, &self.segments);
         let mut found = damage()?;
         if found.is_some_and(|(position, _)| self.complete_deletion(&config, position)) {
             found = damage()?;
@@ -91,7 +103,7 @@ impl LogParts<'_> {
         let address = |peer: &RaftPeer| Some((number_of(&peer.id)?, peer.address.clone()));
         let others = self.peers.iter().filter(|peer| peer.id != self.me.id);
         let others: Vec<(u64, String)> = others.filter_map(address).collect();
-        let (disk, segments) = (Arc::clone(self.disk), Arc::clone(self.segments));
+        let (disk, segments) = (Arc::clone(&self.disk), Arc::clone(&self.segments));
         let repaired = repair_serving(&config, disk, segments, &others, Some(self.listen()?)).await?;
         disk::reached(disk::Rare::OfflineRepair);
         tracing::warn!(entries = repaired.entries, bytes = repaired.bytes, "the log is repaired");
@@ -100,7 +112,7 @@ impl LogParts<'_> {
 
     /// The configuration of the log, with what the saved tables say about its end.
     pub(super) fn repair_config(&self) -> RaftLogConfig {
-        let loaded = StateFile::new(Arc::clone(self.disk), self.config).load().ok().flatten();
+        let loaded = StateFile::new(Arc::clone(&self.disk), self.config).load().ok().flatten();
         let applied_end = loaded.and_then(|loaded| loaded.last().index.map(|_| loaded.last().position));
         RaftLogConfig { applied_end: applied_end.unwrap_or(0), ..self.log_config() }
     }
@@ -113,7 +125,7 @@ impl LogParts<'_> {
             return false;
         }
         tracing::error!(from = position, to = start, "the first segments of the log are gone from this disk");
-        let expired = raft_log::expire_stopped(config, self.disk, self.segments, start);
+        let expired = raft_log::expire_stopped(config, &self.disk, &self.segments, start);
         expired.inspect_err(|error| tracing::error!(%error, "failed to move the start of the log")).is_ok()
     }
 
@@ -141,7 +153,7 @@ impl LogParts<'_> {
             witness: first_witness(&self.config.name_servers()),
             ..self.log_config()
         };
-        let recovered = RecoveredLog::open(config, Arc::clone(self.disk), Arc::clone(self.segments));
+        let recovered = RecoveredLog::open(config, Arc::clone(&self.disk), Arc::clone(&self.segments));
         Ok(recovered?)
     }
 
@@ -167,7 +179,7 @@ impl LogParts<'_> {
             FlushDiskType::AsyncFlush => FlushMode::Async,
         };
         let address = |peer: &RaftPeer| Some((number_of(&peer.id)?, peer.address.clone()));
-        let directory = self.directory.clone();
+        let (name, directory) = (log_name(keys, self.broker), self.config.root_dir().join(mark::RAFT));
         RaftLogConfig {
             runtime: self.runtime.clone(),
             network: self.network.clone(),
@@ -179,14 +191,8 @@ impl LogParts<'_> {
             heartbeat: keys.heartbeat.duration(),
             election_min: keys.election_min.duration(),
             election_max: keys.election_max.duration(),
-            ..RaftLogConfig::new(self.identity(), self.number, &self.me.address, directory, flush, fatal)
+            ..RaftLogConfig::new(name, self.number, &self.me.address, directory, flush, fatal)
         }
-    }
-
-    /// The name that all members share. It contains brokerName: a replica with a mistyped one would present its messages as those
-    /// of another broker, and consumers would read everything twice.
-    fn identity(&self) -> String {
-        format!("{} of broker {}", self.config.raft.group, self.broker)
     }
 
     /// Binds the Raft port. The configured address is how others reach this replica; it listens on the broker's bind address.

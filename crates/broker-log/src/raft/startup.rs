@@ -1,146 +1,176 @@
 //! The start of a replica, step by step.
+//!
+//! Always true: every step runs under the lock of the store, and none builds on a log that is not repaired and recovered.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use disk::{Bug, Reserve, planted};
+use config::{Config, Identity, LiveConfig, RaftPeer};
+use disk::{Bug, Reserve, Segments, planted};
+use net::Network;
 use parking_lot::Mutex;
-use raft_log::is_of_group;
-use runtime::watch;
-use store::MessageStore;
+use raft_log::{RaftLog, RecoveredLog, is_of_group};
+use runtime::{Runtime, watch};
+use store::{Hooks, MessageStore};
+use store_dir::{Origin, OwnedStore, mark};
 
 use super::answered::AnsweredPart;
 use super::apply::Applier;
 use super::classic_store::{inherit, keep_classic_tables, warn_of_copied_tables};
-use super::keys::members;
+use super::group_clock::GroupClock;
 use super::leader_state::LeaderState;
+use super::log_start::LogStart;
 use super::name_server_answers::NameServers;
-use super::replica::{DIRECTORY, GaveAway, RaftReplica};
+use super::replica::{GaveAway, RaftReplica};
+use super::replica_addresses::ReplicaAddresses;
 use super::room_search::RoomSearch;
 use super::start_log::{LogParts, open_segments};
 use super::state_file::StateFile;
-use crate::local::{IMPORT_MARK, RESTORED_MARK, StateFiles, recovery_of};
-use crate::{Opening, OperationError, Recovery, ReplicaError, StoreOrigin, store_config};
+use super::version_table::VersionTable;
+use crate::local::StateFiles;
+use crate::state::Tables;
+use crate::{BrokerLog, LogOwner, OperationError, ReplicaError, StoreOrigin};
+
+/// What a replica is made of.
+pub(crate) struct ReplicaParts {
+    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) identity: Identity,
+    pub(crate) directory: Arc<OwnedStore>,
+    pub(crate) hooks: Hooks,
+    pub(crate) tables: Arc<Tables>,
+    pub(crate) addresses: Arc<ReplicaAddresses>,
+    pub(crate) version: Arc<VersionTable>,
+    pub(crate) log_start: Arc<LogStart>,
+    pub(crate) clock: Arc<GroupClock>,
+    pub(crate) owner: Arc<dyn LogOwner>,
+    pub(crate) runtime: Runtime,
+    pub(crate) network: Network,
+    pub(crate) reserve: Arc<Reserve>,
+}
+
+/// A log that runs, and what is derived from it.
+struct Started {
+    number: u64,
+    peers: Vec<RaftPeer>,
+    segments: Arc<Segments>,
+    log: Arc<RaftLog>,
+    store: Arc<MessageStore>,
+    applier: Arc<Applier>,
+    opened_at: u64,
+}
 
 impl RaftReplica {
     /// Opens the log, and the store on it.
-    pub(crate) async fn open(opening: Opening, reserve: Arc<Reserve>) -> Result<Arc<Self>, OperationError> {
-        let Opening {
-            config: live,
-            identity,
-            ref disk,
-            hooks,
-            tables,
-            addresses,
-            version,
-            log_start,
-            clock,
-            owner,
-            runtime,
-            network,
-            ..
-        } = opening;
-        let config = live.get();
-        let keys = &config.raft;
-        let (peers, me, number) = members(keys)?;
-        let directory = config.root_dir().join(DIRECTORY);
-        let segments = || open_segments(&config, disk, &directory);
-        // The log records which group it belongs to; the existence of the directory proves nothing.
-        let is_of_group = disk.exists(&directory)
-            && (planted(Bug::DirectoryMeansGroup) || is_of_group(&directory, disk, &segments()?)?);
-        let prefix_end = if is_of_group { 0 } else { inherit(&config, disk, &hooks, &tables, &*owner)? };
-        if !is_of_group && prefix_end == 0 {
-            warn_of_copied_tables(&config, &**disk);
-        }
-        let segments = segments()?;
-        let log_parts = LogParts {
-            config: &config,
-            disk,
-            segments: &segments,
-            peers: &peers,
-            me: &me,
-            broker: &identity.broker,
-            number,
-            directory,
-            prefix_end,
-            // The log stamps the messages, so it has the store's clock.
-            runtime: &hooks.runtime,
-            network: &network,
-        };
-        let _repaired = log_parts.repair_if_damaged().await?;
-        let store_config = store_config::store_config(&config);
-        let open = || {
-            // Queues, tables and transactions rely on the recovered log.
-            let recovered = log_parts.recover(&log_start)?;
-            let (of_store, disk) = (store_config.clone(), Arc::clone(disk));
-            let store = MessageStore::open_on(Arc::clone(&segments), of_store, disk.clone(), hooks.clone())?;
-            let mut file = StateFile::new(disk.clone(), &config);
-            if let Some(end) = recovered.classic_end()
-                && !planted(Bug::ClassicTablesUnsaved)
-                && file.load().map_err(|error| OperationError::Disk(Arc::new(error)))?.is_none()
-            {
-                // A release that kept the classic tables in memory was killed before it saved them.
-                StateFiles::open(disk.clone(), &config, Arc::clone(&tables), Arc::clone(&store))?;
-                keep_classic_tables(&config, &disk, &tables, end)?;
-            }
-            let (tables, owner) = (Arc::clone(&tables), Arc::clone(&owner));
-            let applier = Applier::open(
-                Arc::clone(&store),
-                Arc::clone(&segments),
-                tables,
-                file,
-                owner,
-                Some(&recovered),
-            );
-            let applier = applier.map_err(ReplicaError::of_state)?;
-            let applied = applier.continues_behind().unwrap_or(0);
-            recovered.check_applied(applied)?;
-            Ok((recovered, store, applier))
-        };
-        let (recovered, store, applier) = log_parts.open_repaired(open).await?;
-        owner.store_opened(&store, StoreOrigin::Group { classic_until: prefix_end })?;
+    pub(crate) async fn open(parts: ReplicaParts) -> Result<Arc<Self>, OperationError> {
+        let (config, directory) = (parts.config.get(), Arc::clone(&parts.directory));
+        let (disk, facts) = (directory.disk(), directory.facts());
+
+        let prefix_end = parts.adopt_classic_store(&config)?;
+        // The log stamps the messages, so it has the store's clock.
+        let (broker, runtime) = (&parts.identity.broker, &parts.hooks.runtime);
+        let stopped =
+            LogParts { prefix_end, ..LogParts::open(&config, broker, disk, facts, runtime, &parts.network)? };
+        stopped.repair_if_damaged().await?;
+        let (recovered, store, applier) = stopped.open_repaired(|| parts.recover(&stopped)).await?;
+        parts.owner.store_opened(&store, StoreOrigin::Group { classic_until: prefix_end })?;
+
         let opened_at = store.applied();
-        let answered = AnsweredPart::new(opened_at, runtime.now());
-        let log = Arc::new(log_parts.start(recovered, &store, &applier, &clock).await?);
-        tracing::info!(group = keys.group, node = number, address = %identity.address, "replica opened");
-        let replica = Arc::new(Self {
-            name: keys.group.clone(),
+        let log = Arc::new(stopped.start(recovered, &store, &applier, &parts.clock).await?);
+        let LogParts { number, peers, segments, .. } = stopped;
+        tracing::info!(group = config.raft.group, node = number, address = %parts.identity.address, "replica opened");
+        let replica =
+            parts.assemble(&config, Started { number, peers, segments, log, store, applier, opened_at });
+        if facts.is_import || facts.origin == Origin::Restored {
+            replica.begin_with_replacement();
+        }
+
+        // These need the answers of the peers, and the tables.
+        if let Err(error) = replica.check_place().await.and_then(|()| replica.check_hold()) {
+            replica.close().await?;
+            return Err(error);
+        }
+        Ok(replica)
+    }
+}
+
+impl ReplicaParts {
+    /// Prepares a store that belongs to no group yet. Returns where its classic log ends; 0 for any other store.
+    fn adopt_classic_store(&self, config: &Config) -> Result<u64, OperationError> {
+        let (disk, facts) = (self.directory.disk(), self.directory.facts());
+        // The log records which group it belongs to; the existence of the directory proves nothing.
+        if facts.has_raft_directory
+            && (planted(Bug::DirectoryMeansGroup)
+                || is_of_group(&facts.root.join(mark::RAFT), disk, &open_segments(config, disk, facts)?)?)
+        {
+            return Ok(0);
+        }
+        let end = inherit(config, &self.directory, &self.hooks, &self.tables, &*self.owner)?;
+        if end == 0 {
+            warn_of_copied_tables(config, &**disk);
+        }
+        Ok(end)
+    }
+
+    /// Recovers the log, then the queues, then the tables: each relies on those before it.
+    fn recover(
+        &self,
+        stopped: &LogParts<'_>,
+    ) -> Result<(RecoveredLog, Arc<MessageStore>, Arc<Applier>), OperationError> {
+        let LogParts { config, disk, segments, .. } = stopped;
+        let (tables, owner) = (Arc::clone(&self.tables), Arc::clone(&self.owner));
+        let recovered = stopped.recover(&self.log_start)?;
+        let store = self.directory.open_store_on(segments, self.hooks.clone())?;
+        let mut file = StateFile::new(Arc::clone(disk), config);
+        if let Some(end) = recovered.classic_end()
+            && !planted(Bug::ClassicTablesUnsaved)
+            && file.load()?.is_none()
+        {
+            // A release that kept the classic tables in memory was killed before it saved them.
+            StateFiles::open(Arc::clone(disk), config, Arc::clone(&tables), Arc::clone(&store))?;
+            keep_classic_tables(config, disk, &tables, end)?;
+        }
+        let applier =
+            Applier::open(Arc::clone(&store), Arc::clone(segments), tables, file, owner, Some(&recovered));
+        let applier = applier.map_err(ReplicaError::of_state)?;
+        recovered.check_applied(applier.continues_behind().unwrap_or(0))?;
+        Ok((recovered, store, applier))
+    }
+
+    fn assemble(self, config: &Config, started: Started) -> Arc<RaftReplica> {
+        let Started { number, peers, segments, log, store, applier, opened_at } = started;
+        Arc::new(RaftReplica {
+            name: config.raft.group.clone(),
             number,
             peers,
+            is_rescue: self.directory.facts().is_rescue,
+            directory: self.directory,
             log,
             store,
             state: Arc::new(LeaderState::new()),
-            addresses,
-            version,
-            log_start,
+            addresses: self.addresses,
+            version: self.version,
+            log_start: self.log_start,
             deleting: tokio::sync::Mutex::default(),
             is_short_alone: AtomicBool::new(false),
-            clock,
+            clock: self.clock,
             applier,
             segments,
-            owner,
+            owner: self.owner,
             in_flight: Arc::default(),
             room: RoomSearch::default(),
-            reserve,
+            reserve: self.reserve,
             gave_away: GaveAway::default(),
             is_held_up: watch::Sender::new(false),
             led_elsewhere: Mutex::default(),
             history: Mutex::default(),
             name_servers: NameServers::new(config.name_servers()),
             prepared: Mutex::default(),
-            is_of_import: disk.exists(&config.root_dir().join(IMPORT_MARK)),
-            is_rescue: disk.exists(&config.root_dir().join(DIRECTORY).join(super::new_group::RESCUE_MARK)),
-            is_restored: disk.exists(&config.root_dir().join(RESTORED_MARK)),
             opened_at,
-            answered: Mutex::new(answered),
+            answered: Mutex::new(AnsweredPart::new(opened_at, self.runtime.now())),
             gathering: Mutex::default(),
-            config: live,
-            identity,
-            runtime,
-        });
-        if replica.is_of_import || recovery_of(&**disk, &config.root_dir()) == Recovery::Restore {
-            replica.begin_with_replacement();
-        }
-        Ok(replica)
+            config: self.config,
+            identity: self.identity,
+            runtime: self.runtime,
+        })
     }
 }

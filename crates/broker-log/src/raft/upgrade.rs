@@ -42,7 +42,7 @@ impl RaftReplica {
     }
 
     /// Refuses to run with a hold that comes too late: the operator would rely on a rollback that is no longer possible.
-    pub(crate) fn check_hold(&self) -> Result<(), OperationError> {
+    pub(super) fn check_hold(&self) -> Result<(), OperationError> {
         let (version, held) = (self.group_version(), version_max(&self.config.get().raft));
         if version <= held {
             return Ok(());

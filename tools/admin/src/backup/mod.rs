@@ -157,7 +157,7 @@ async fn fill(source: &Source<'_>, target: &Path) -> anyhow::Result<(u64, Shown,
     log.finish()?;
     let damage = verify(source, &mut log).await?;
     // Nothing can replace the manifest of a replica's log.
-    raft_log::LogLabel::read(&disk::RealDisk, &target.join("raft"))
+    raft_log::LogLabel::read(&disk::RealDisk, &target.join(store_dir::mark::RAFT))
         .context("its Raft files are corrupt: check its disk, and back up another replica")?;
     let (start, end) = log.range();
     let description = Shown::default()
@@ -171,7 +171,7 @@ async fn fill(source: &Source<'_>, target: &Path) -> anyhow::Result<(u64, Shown,
     let json = [&description.clone().into_value().to_json()[..], b"\n"].concat();
     files.push(FileCopy::write(target, "backup.json", json.as_slice())?);
     // By these files a broker knows that running consumers may have read more than this store has.
-    let marker = if source.node.is_some() { "raft/backup" } else { "origin" };
+    let marker = if source.node.is_some() { store_dir::mark::BACKUP } else { store_dir::mark::ORIGIN };
     files.push(FileCopy::write(target, marker, "restored\n".as_bytes())?);
     files.extend(log.checksums());
     FileCopy::write(target, "SHA256SUMS", files.concat().as_bytes())?;

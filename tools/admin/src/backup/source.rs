@@ -173,7 +173,7 @@ impl<'a> Source<'a> {
 
 /// Refuses a directory that no running broker has locked.
 fn check_in_use(root: &Path) -> anyhow::Result<()> {
-    let lock = File::open(root.join("lock"));
+    let lock = File::open(root.join(store_dir::mark::LOCK));
     let lock = lock.with_context(|| format!("cannot read the store {} as this user", root.display()))?;
     match lock.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Ok(()),

@@ -1,4 +1,5 @@
-//! A disk that shows the files of another one, and keeps every change in memory. A rehearsal opens the new store on it.
+//! A disk that shows the files of another one, and keeps every change in memory. Code that repairs what it opens can
+//! examine a store on it, and the rehearsal of an import can run a broker.
 //!
 //! Always true: the disk below is only read.
 
@@ -13,9 +14,9 @@ use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Space};
 
 const PAGE_BYTES: u64 = 4096;
 
-/// The disk.
+/// A view of a disk whose changes stay in memory.
 #[derive(Debug)]
-pub(crate) struct Overlay {
+pub struct Overlay {
     below: Arc<dyn Disk>,
     /// The names that were opened, created or removed.
     nodes: Mutex<BTreeMap<PathBuf, Node>>,
@@ -54,7 +55,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Overlay {
-    pub(crate) fn new(below: &Arc<dyn Disk>, modified: SystemTime) -> Self {
+    /// Every change gets the time `modified`.
+    pub fn new(below: &Arc<dyn Disk>, modified: SystemTime) -> Self {
         Self { below: Arc::clone(below), nodes: Mutex::default(), modified }
     }
 
@@ -139,6 +141,11 @@ impl Disk for Overlay {
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn DiskFile>> {
+        // A file of /proc, such as the boot id, has content and no size.
+        let is_unsized = || self.below.metadata(path).is_ok_and(|file| file.bytes == 0);
+        if matches!(how, OpenHow::Read) && self.node(path).is_none() && is_unsized() {
+            return self.below.open(path, how);
+        }
         Ok(self.file(path, how)?)
     }
 
@@ -182,7 +189,7 @@ impl Disk for Overlay {
         self.below.life(path)
     }
 
-    /// The import holds the lock of the new store.
+    /// The caller holds the lock on the disk below.
     fn lock(&self, _: &Path) -> io::Result<DiskLock> {
         Ok(DiskLock::holding(()))
     }

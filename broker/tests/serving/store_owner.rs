@@ -1,0 +1,262 @@
+//! A store has one owner. A command that is refused changes no byte, whatever the mode and the state of the store.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use broker::{Broker, Config, RecoveryOptions, Start, force_recovery, restore_store, run_command};
+use broker_log::store_config::store_config;
+use bucket::MemoryBucket;
+use daemon::Properties;
+use data_encoding::HEXLOWER;
+use disk::{Disk, MemDisk, RealDisk};
+use ring::digest::{SHA256, digest};
+use store::StoreConfig;
+use store_dir::{Mode, Purpose, Refusal, Source, StoreDir, decide};
+use tempfile::TempDir;
+
+use crate::half_stores::content;
+use crate::moving::store_of_rocketmq;
+use crate::support::{properties, start_in, until};
+use crate::trio::{Trio, free_port};
+
+/// A store, what is done to it, and the refusals of: a classic start, a replica's start, `--beginNewGroup`, `import`, and `restore` from a
+/// bucket, from a backup, and with `--replace`. `+` adds a file, `-` removes one, and `!` overwrites one.
+const TABLE: &str = "
+    nothing                             | .         .         NoGroup   .            .        .        .
+    nothing +notes                      | .         .         NoGroup   NoImport     NotEmpty NoStore  NoStore
+    nothing +lock locked                | Locked    Locked    Locked    Locked       Locked   Locked   Locked
+    nothing +checkpoint +dledger-n0/0   | DLedger   DLedger   NoGroup   NoImport     NotEmpty HasStore .
+    classic                             | .         .         NoGroup   NoImport     NotEmpty HasStore .
+    classic locked                      | Locked    Locked    Locked    Locked       Locked   Locked   Locked
+    classic -lock -commitlog            | Half      Half      Half      NoImport     NotEmpty HasStore .
+    classic -commitlog +accept-log      | .         .         NoGroup   NoImport     NotEmpty HasStore .
+    classic +restoring                  | Restoring Restoring Restoring Restoring    .        .        .
+    replica                             | GroupLog  .         .         NoImport     NotEmpty HasStore .
+    replica locked                      | Locked    Locked    Locked    Locked       Locked   Locked   Locked
+    replica -commitlog                  | Half      Half      Half      NoImport     NotEmpty HasStore .
+    replica -raft                       | GroupLog  FilesLost FilesLost NoImport     NotEmpty HasStore .
+    replica -lock +raft/backup          | Backup    Backup    .         NoImport     NotEmpty HasStore .
+    replica +restoring                  | Restoring Restoring Restoring Restoring    .        .        .
+    replica !raft/manifest              | GroupLog  .         .         NoImport     NotEmpty HasStore .
+    replica !raft/manifest -raft/manifest.bak | Label Label   Label     NoImport     NotEmpty HasStore .
+    replica dLegerGroup=other           | GroupLog  OtherLog  OtherLog  NoImport     NotEmpty HasStore .
+    replica mappedFileSizeCommitLog=33554432 | GroupLog OtherLog OtherLog NoImport   NotEmpty HasStore .
+    import                              | .         .         NoGroup   .            NotEmpty HasStore .
+    import locked                       | Locked    Locked    Locked    Locked       Locked   Locked   Locked
+    import +origin                      | .         .         NoGroup   ImportServed NotEmpty HasStore .";
+
+#[derive(Debug, Clone, Copy)]
+enum Command {
+    Serve,
+    BeginGroup,
+    Import,
+    FromBucket,
+    FromBackup { replace: bool },
+}
+
+/// The stores, and what the commands read.
+struct Site {
+    home: Arc<TempDir>,
+    rocketmq: Arc<TempDir>,
+    peers: String,
+}
+
+impl Site {
+    async fn new() -> Self {
+        let peers = format!("n0-127.0.0.1:{}", free_port());
+        let site = Self { home: Arc::new(TempDir::new().unwrap()), rocketmq: store_of_rocketmq(), peers };
+        let [master, _, replica] = site.modes();
+        for (name, keys) in [("classic", master), ("replica", replica)] {
+            let served = start_in(&site.home, &keys).await;
+            until("it leads", || served.broker.parts().has_lease()).await;
+            served.client().send("TopicA", 0, "kept", "").await;
+            served.stop().await;
+            fs::rename(site.path("store"), site.path(name)).unwrap();
+        }
+        assert!(site.import(&site.path("import")).await);
+        site
+    }
+
+    fn modes(&self) -> [Vec<(&str, &str)>; 3] {
+        let group = [("dLegerGroup", "broker-a"), ("dLegerSelfId", "n0"), ("dLegerPeers", &*self.peers)];
+        let replica = [&group[..], &[("enableDLegerCommitLog", "true")]].concat();
+        [vec![], vec![("brokerRole", "SLAVE"), ("brokerId", "1")], replica]
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    async fn mqbroker(&self, words: &str, path: &Path, file: &Properties) -> bool {
+        fs::write(self.path("broker.conf"), file.to_text()).unwrap();
+        let mut arguments: Vec<OsString> =
+            format!("mqbroker {words}").split_whitespace().map(OsString::from).collect();
+        arguments.extend([path.into(), "-c".into(), self.path("broker.conf").into()]);
+        tokio::task::spawn_blocking(|| run_command(arguments)).await.unwrap() == ExitCode::SUCCESS
+    }
+
+    async fn import(&self, to: &Path) -> bool {
+        self.mqbroker("import --to", to, &properties(&self.rocketmq, &[("brokerIP1", "127.0.0.1")])).await
+    }
+
+    /// Restores a backup without messages.
+    async fn restore(&self, file: &Properties, options: &str) -> bool {
+        let (backup, node) = (self.path("backup"), file.get("dLegerSelfId").unwrap_or_default());
+        let text = format!(
+            r#"{{"brokerName":"broker-a","dLegerSelfId":"{node}","began":"","commitLogMinOffset":0,"commitLogMaxOffset":0}}"#
+        );
+        let sum = HEXLOWER.encode(digest(&SHA256, text.as_bytes()).as_ref());
+        fs::create_dir_all(&backup).unwrap();
+        fs::write(backup.join("backup.json"), text).unwrap();
+        fs::write(backup.join("SHA256SUMS"), format!("{sum}  backup.json\n")).unwrap();
+        self.mqbroker(&format!("restore {options} --backup"), &backup, file).await
+    }
+
+    /// Compares the decision with the table, and runs the command unless it would write.
+    async fn check(&self, file: &Properties, command: Command, row: &[&str], case: &str) {
+        let start = Start::new(Config::parse(file).unwrap().0);
+        let mode = broker_log::mode(&start.config, &start.config.identity()).unwrap();
+        let (root, source) = (start.config.root_dir(), self.rocketmq.path().join("store"));
+        let cell = match (command, &mode) {
+            (Command::Serve, Mode::Master | Mode::Slave) => Some((Purpose::Serve(&mode), row[0])),
+            (Command::Serve, Mode::Replica(_)) => Some((Purpose::Serve(&mode), row[1])),
+            (Command::BeginGroup, Mode::Replica(replica)) => Some((Purpose::BeginGroup(replica), row[2])),
+            (Command::Import, _) => Some((Purpose::Import(&source), row[3])),
+            // These are refused on any store.
+            (Command::BeginGroup, _) | (_, Mode::Slave) => None,
+            (Command::FromBucket, _) => Some((Purpose::Restore(Source::Bucket), row[4])),
+            (Command::FromBackup { replace }, _) => {
+                Some((Purpose::Restore(Source::Backup { replace }), row[5 + usize::from(replace)]))
+            }
+        };
+        let refusal = cell.map_or(Some(String::new()), |(purpose, expected)| {
+            let locked = StoreDir::lock(&start.disk, store_config(&start.config));
+            let refusal = locked.and_then(|store| decide(store.facts(), purpose)).err();
+            let is_expected =
+                if expected == "." { refusal.is_none() } else { format!("{refusal:?}").contains(expected) };
+            assert!(is_expected, "{case}: {refusal:?}");
+            refusal.as_ref().map(Refusal::to_string)
+        });
+        let said = match command {
+            Command::FromBackup { replace } => {
+                let options =
+                    [if replace { "--replace" } else { "" }, if refusal.is_none() { "--dryRun" } else { "" }];
+                return assert_eq!(self.restore(file, &options.join(" ")).await, refusal.is_none(), "{case}");
+            }
+            _ if refusal.is_none() => return,
+            Command::Import => return assert!(!self.import(&root).await, "{case}"),
+            Command::Serve => Broker::start(start).await.expect_err(case).to_string(),
+            Command::BeginGroup => {
+                force_recovery(&start, RecoveryOptions::default()).await.expect_err(case).to_string()
+            }
+            Command::FromBucket => restore_store(&start, &(Arc::new(MemoryBucket::default()) as _))
+                .await
+                .expect_err(case)
+                .to_string(),
+        };
+        assert!(said.contains(&refusal.unwrap()), "{case}: {said}");
+    }
+}
+
+/// Every name below a path with its size, the time of its last change, and its first bytes, after which these files have only zeros.
+fn files(path: &Path) -> Vec<(PathBuf, u64, SystemTime, Vec<u8>)> {
+    let Ok(metadata) = fs::metadata(path) else { return Vec::new() };
+    let (mut found, mut bytes) = (Vec::new(), Vec::new());
+    if metadata.is_dir() {
+        found.extend(RealDisk.list(path).unwrap().iter().flat_map(|entry| files(&path.join(&entry.name))));
+    } else {
+        File::open(path).unwrap().take(1 << 16).read_to_end(&mut bytes).unwrap();
+    }
+    found.push((path.to_owned(), metadata.len(), metadata.modified().unwrap(), bytes));
+    found
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_changes_no_byte_in_any_mode_state_and_command() {
+    use Command::{BeginGroup, FromBackup, FromBucket, Import, Serve};
+    let site = Site::new().await;
+    for (state, row) in TABLE.trim().lines().map(|line| line.split_once('|').unwrap()) {
+        let [state, row] = [state, row].map(|words| Vec::from_iter(words.split_whitespace()));
+        let root = site.path(state[0]);
+        let named = |signs: [char; 2]| state.iter().filter_map(move |word| word.strip_prefix(signs));
+        let aside = |name: &str| site.path(&format!("aside-{}", name.replace('/', "-")));
+        named(['-', '!']).for_each(|name| fs::rename(root.join(name), aside(name)).unwrap());
+        for path in named(['+', '!']).map(|name| root.join(name)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            let text = if path.ends_with("restoring") { root.join("commitlog") } else { "bytes".into() };
+            fs::write(path, text.to_str().unwrap()).unwrap();
+        }
+        let _lock = state.contains(&"locked").then(|| RealDisk.lock(&root.join("lock")).unwrap());
+        let before = files(&root);
+        for mut keys in site.modes() {
+            keys.extend([("storePathRootDir", root.to_str().unwrap()), ("brokerIP1", "127.0.0.1")]);
+            keys.extend(state.iter().filter_map(|word| word.split_once('=')));
+            for command in [
+                Serve,
+                BeginGroup,
+                Import,
+                FromBucket,
+                FromBackup { replace: false },
+                FromBackup { replace: true },
+            ] {
+                let case = format!("{state:?}, {command:?}, {keys:?}");
+                site.check(&properties(&site.home, &keys), command, &row, &case).await;
+                assert!(files(&root) == before, "{case}: the store has changed");
+            }
+        }
+        named(['+', '!']).for_each(|name| fs::remove_file(root.join(name)).unwrap());
+        named(['-', '!']).for_each(|name| fs::rename(aside(name), root.join(name)).unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_process_writes_nothing_to_the_store_of_a_running_replica() {
+    let trio = Trio::start(&[]).await;
+    let leader = trio.leader().await;
+    trio.client(leader).send("TopicA", 0, "kept", "").await;
+    tokio::time::sleep(Duration::from_millis(30_500)).await;
+    let mut file = trio.properties(leader);
+    file.insert("listenPort", "21040");
+    let start = trio.start_of(leader, &file).await;
+    let before = trio.disk(leader).changes();
+    let said = Broker::start(start).await.expect_err("refused").to_string();
+    assert!(said.contains("is locked by another process"), "{said}");
+    assert_eq!(trio.disk(leader).changes(), before);
+    assert_eq!(trio.client(leader).pull_found("G", "TopicA", 0, 0).await.bodies(), ["kept"]);
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_take_over_that_the_members_refuse_changes_no_byte() {
+    let mut trio = Trio::start(&[]).await;
+    trio.client(trio.leader().await).send("TopicA", 0, "kept", "").await;
+    trio.stop_one(2).await;
+    // Opening the log would set the first aside, and create the second.
+    trio.disk(2).damage(&trio.root(2).join("raft/manifest"), 20);
+    trio.disk(2).remove(&trio.root(2).join("lock")).unwrap();
+    let start = trio.start_of(2, &trio.properties(2)).await;
+    let before = content(trio.disk(2), Path::new("/"));
+    let said = force_recovery(&start, RecoveryOptions::default()).await.expect_err("refused").to_string();
+    assert!(said.contains("live majority"), "{said}");
+    assert!(content(trio.disk(2), Path::new("/")) == before);
+    trio.stop().await;
+}
+
+#[test]
+fn of_two_processes_that_find_no_lock_file_the_second_sees_what_the_first_has_done() {
+    let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+    let lock = || StoreDir::lock(&disk, StoreConfig::new("/store"));
+    let [first, during, after] = [(); 3].map(|()| lock().unwrap());
+    let owned = first.own(Purpose::Restore(Source::Bucket)).unwrap();
+    owned.begin_restore().unwrap();
+    let next_step = owned.look_again();
+    drop(owned);
+    assert!(matches!(during.own(Purpose::Serve(&Mode::Master)), Err(Refusal::Locked { .. })));
+    drop(next_step);
+    assert!(after.own(Purpose::Serve(&Mode::Master)).unwrap_err().to_string().contains("has not finished"));
+}

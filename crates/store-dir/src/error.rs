@@ -1,0 +1,114 @@
+//! Why a process does not get a store, and what to do about it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use disk::DiskError;
+use store::StoreError;
+
+use crate::half_store::HalfStore;
+
+/// Why a store is refused for a purpose.
+#[derive(Debug, Clone, thiserror::Error)]
+#[expect(missing_docs, reason = "the texts say it, and the fields are the names in them")]
+pub enum Refusal {
+    #[error(
+        "{} is locked by another process, so the store is in use: stop its broker first, wait for its import or restore, or choose \
+         another directory",
+        path.display()
+    )]
+    Locked { path: PathBuf },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("raft: {0}")]
+    Label(Arc<raft_log::LogError>),
+
+    // serve, begin a group
+    #[error(transparent)]
+    Foreign(#[from] ForeignStore),
+    #[error("{}: this log has {what} {found}, the configuration says {expected}: correct {keys}, or storePathRootDir", path.display())]
+    OtherLog { path: PathBuf, what: &'static str, found: String, expected: String, keys: &'static str },
+    #[error(
+        "the commit log is that of a replica (found at {position}), and {} is lost, which belongs to it: put it back, or empty \
+         this store, so that the replica copies the log of the others",
+        path.display()
+    )]
+    RaftFilesLost { path: PathBuf, position: u64 },
+    #[error("{}: this store has never been in a group, so it cannot begin a new one", path.display())]
+    NoGroup { path: PathBuf },
+
+    // import
+    #[error("{} is not empty, and holds no import of this store: choose another directory with --to", path.display())]
+    NoImport { path: PathBuf },
+    #[error(
+        "a broker has been started on {}, so it may hold messages that the old store lacks: delete it to import again, or choose \
+         another directory with --to",
+        path.display()
+    )]
+    ImportServed { path: PathBuf },
+
+    // restore
+    #[error(
+        "{} is not empty, it has {name}: a restore overwrites no store. Stop the broker and move its files away, or change {key}",
+        path.display()
+    )]
+    NotEmpty { path: PathBuf, name: String, key: &'static str },
+    #[error("{} has a store: add --replace to delete it, or move it away", path.display())]
+    HasStore { path: PathBuf },
+    #[error("{} is not empty, and is no broker's store: correct storePathRootDir", path.display())]
+    NoStore { path: PathBuf },
+}
+
+/// Why a broker must not open a store: it would serve it as an empty one, or overwrite files that their owner still needs.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the texts say it, and the fields are the names in them")]
+pub enum ForeignStore {
+    #[error(
+        "{} holds messages of RocketMQ's DLedger, which must be imported: run mqbroker import with this configuration file on \
+         the group's last leader, and what it prints on the other replicas (docs/migration.md). For a new, empty group, change \
+         storePathRootDir",
+        path.display()
+    )]
+    DLedger { path: PathBuf },
+    #[error(
+        "{} is the store of a RocketMQ broker in controller mode, and may lack committed messages: run mqbroker import with this \
+         configuration file on the last master, and what it prints on the slaves (docs/migration.md). To use this store in \
+         place, start it once as a single master",
+        path.display()
+    )]
+    Controller { path: PathBuf },
+    #[error(
+        "{} is a RocksDB of RocketMQ, which this broker does not read: run mqbroker import --follow beside the running \
+         RocketMQ broker (docs/migration.md), or write it to {file} with RocketMQ's mqadmin rocksDBConfigToJson -p {} -t {table} -e {}",
+        path.display(), config.display(), config.join(file).display()
+    )]
+    RocksDb { path: PathBuf, config: PathBuf, table: &'static str, file: &'static str },
+    #[error(
+        "{} was written by an earlier release, and its group must be recreated: stop all replicas, the leader last, run mqbroker --beginNewGroup with the leader's file, and empty the stores of the others before they start (docs/operations.md)",
+        path.display()
+    )]
+    EarlierRelease { path: PathBuf },
+    #[error(
+        "{} belongs to replica n{found}, and dLegerSelfId says {self_id}: correct dLegerSelfId, or storePathRootDir",
+        path.display()
+    )]
+    OtherReplica { path: PathBuf, found: u64, self_id: String },
+    #[error(
+        "{} marks this store as a backup, which must not join its old group: run mqbroker --beginNewGroup to restore the group from it, or empty the store (docs/operations.md, Back up and restore)",
+        path.display()
+    )]
+    Backup { path: PathBuf },
+    #[error(
+        "the restore of {} has not finished: wait for it, or run mqbroker restore again with this configuration file",
+        path.display()
+    )]
+    Restoring { path: PathBuf },
+    #[error(transparent)]
+    Half(HalfStore),
+}
+
+impl From<DiskError> for Refusal {
+    fn from(error: DiskError) -> Self {
+        Self::Store(error.into())
+    }
+}

@@ -1,0 +1,62 @@
+//! The files of RocketMQ that this broker does not read.
+
+use std::path::{Path, PathBuf};
+
+use disk::Disk;
+
+use crate::error::ForeignStore;
+
+/// RocksDB has a file of this name in each of its directories.
+const ROCKSDB: &str = "CURRENT";
+/// A broker in controller mode keeps these in its store, unless its keys name other paths.
+const CONTROLLER_FILES: [&str; 2] = ["epochFileCheckpoint", "brokerIdentity"];
+/// RocketMQ's tables: their directories in RocksDB, and the files that this broker reads.
+const TABLES: [(&str, &str); 3] = [
+    ("topics", "topics.json"),
+    ("subscriptionGroups", "subscriptionGroup.json"),
+    ("consumerOffsets", "consumerOffset.json"),
+];
+
+/// Which of them a store has.
+#[derive(Debug, Clone)]
+pub(crate) struct ForeignFiles {
+    pub(crate) dledger: Option<PathBuf>,
+    pub(crate) has_controller: bool,
+    pub(crate) has_users_in_rocksdb: bool,
+    /// The first table that is in RocksDB, and in no file.
+    pub(crate) table_in_rocksdb: Option<ForeignStore>,
+}
+
+impl ForeignFiles {
+    pub(crate) fn read(disk: &dyn Disk, root: &Path) -> Self {
+        Self {
+            dledger: dledger(disk, root),
+            has_controller: CONTROLLER_FILES.iter().all(|name| disk.exists(&root.join(name))),
+            has_users_in_rocksdb: disk.exists(&root.join("config/users").join(ROCKSDB)),
+            table_in_rocksdb: table_in_rocksdb(disk, root),
+        }
+    }
+}
+
+fn table_in_rocksdb(disk: &dyn Disk, root: &Path) -> Option<ForeignStore> {
+    let tables = root.join("config");
+    TABLES.into_iter().find_map(|(table, file)| {
+        // Consume queues alone are rebuilt from the log. Where they are in RocksDB, topics that no file lists are there, too.
+        let queues = (file == "topics.json").then(|| root.join("consumequeue"));
+        let mut in_rocksdb = [tables.join(table), tables.join("metadata")].into_iter().chain(queues);
+        let path = in_rocksdb.find(|path| disk.exists(&path.join(ROCKSDB)))?;
+        let has_file = [file, &format!("{file}.bak")].iter().any(|name| disk.exists(&tables.join(name)));
+        (!has_file).then(|| ForeignStore::RocksDb { path, config: tables.clone(), table, file })
+    })
+}
+
+/// The directory in which DLedger keeps its log, if it has written anything.
+fn dledger(disk: &dyn Disk, root: &Path) -> Option<PathBuf> {
+    let is_full = |path: &PathBuf| {
+        let data = disk.list(&path.join("data")).or_else(|_| disk.list(path));
+        data.is_ok_and(|entries| !entries.is_empty())
+    };
+    let entries = disk.list(root).unwrap_or_default().into_iter();
+    let named = entries.filter(|entry| entry.is_directory && entry.name.starts_with("dledger-"));
+    named.map(|entry| root.join(entry.name)).find(is_full)
+}

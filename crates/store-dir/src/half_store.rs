@@ -1,0 +1,117 @@
+//! A commit log and a root directory that do not belong together, as when one of two volumes is not mounted (docs/adr/0060).
+//!
+//! A broker that opened half a store would take the other half for expired, move consumers past it, and write files that contradict it
+//! when it is back.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use disk::Disk;
+use raft_log::LogLabel;
+use store::{
+    LogMismatch, StoreConfig, StoreError, checkpoint_position, is_log_of_group, log_extent, log_mismatch,
+};
+
+use crate::mark;
+
+/// Which half of a store is wrong, and what to do about it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the texts say it, and the fields are the names in them")]
+pub enum HalfStore {
+    #[error(
+        "the commit log in {} {mismatch}, so it does not belong to the store in {}: mount its volume, or correct \
+         storePathCommitLog and storePathRootDir. If the log is lost for good, {} (docs/operations.md, Half a store)",
+        log.display(), root.display(), after_loss(*role, *mismatch, root)
+    )]
+    Log { log: PathBuf, root: PathBuf, mismatch: LogMismatch, role: Role },
+    #[error(
+        "{} holds a commit log, and {} has nothing that belongs to it: mount its volume, or correct storePathRootDir and \
+         storePathCommitLog. If that directory is lost for good, {} (docs/operations.md, Half a store)",
+        log.display(), root.display(), after_loss_of_root(*role, root)
+    )]
+    Root { log: PathBuf, root: PathBuf, role: Role },
+}
+
+/// Who else has the messages of a store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Master,
+    Slave,
+    Replica,
+}
+
+fn after_loss(role: Role, mismatch: LogMismatch, root: &Path) -> String {
+    let (mark, queues) = (root.join(mark::ACCEPT_LOG), root.join("consumequeue"));
+    match (role, mismatch) {
+        (Role::Master, LogMismatch::Empty) => format!(
+            "copy a slave's or restore a backup; or create the file {} to start without the messages, with all topics and offsets",
+            mark.display()
+        ),
+        (Role::Master, _) => format!(
+            "copy a slave's or restore a backup; or remove {} and create the file {} to start with the messages of this log",
+            queues.display(),
+            mark.display()
+        ),
+        (Role::Slave, _) => "empty both directories, and the slave copies its master".to_owned(),
+        (Role::Replica, _) => REPLACE.to_owned(),
+    }
+}
+
+fn after_loss_of_root(role: Role, root: &Path) -> String {
+    let mark = root.join(mark::ACCEPT_LOG);
+    match role {
+        Role::Master => format!(
+            "copy the directory config of a slave or a backup into it; or create the file {} to start without topics and offsets",
+            mark.display()
+        ),
+        Role::Slave => format!("or the log was copied from the master, create the file {}", mark.display()),
+        Role::Replica => REPLACE.to_owned(),
+    }
+}
+
+const REPLACE: &str =
+    "empty both directories, start the replica, and run mqadmin addReplica: it copies the log of the others";
+
+/// The commit log, and what the checkpoint says of it.
+#[derive(Debug, Clone)]
+pub(crate) struct Halves {
+    /// The positions that the log's files cover.
+    pub(crate) extent: Option<Range<u64>>,
+    /// The position of the checkpoint.
+    pub(crate) checked: u64,
+    /// Whether a Raft group has written the log before that position.
+    pub(crate) is_of_group: bool,
+    mismatch: Option<LogMismatch>,
+}
+
+impl Halves {
+    pub(crate) fn read(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Self, StoreError> {
+        Ok(Self {
+            extent: log_extent(&**disk, &config.commit_log_directory())?,
+            checked: checkpoint_position(disk, &config.root)?,
+            is_of_group: is_log_of_group(disk, &config.root)?,
+            mismatch: log_mismatch(disk, config)?,
+        })
+    }
+
+    /// How the log differs from the one that the checkpoint and Raft's files describe.
+    pub(crate) fn mismatch(&self, label: Option<&LogLabel>) -> Option<LogMismatch> {
+        let Some(label) = label.filter(|label| label.has_voted) else { return self.mismatch };
+        // A power cut may take the durable mark, and leaves the checkpoint.
+        let durable = label.durable.start..label.durable.end.max(self.checked);
+        match &self.extent {
+            // A snapshot has replaced the log, or is about to: the checkpoint may still describe the one before.
+            _ if label.is_resetting || durable.is_empty() => None,
+            None => Some(LogMismatch::Empty),
+            Some(extent) if extent.end <= durable.start => {
+                Some(LogMismatch::Shorter { position: durable.start })
+            }
+            Some(extent) if extent.start >= durable.end => {
+                Some(LogMismatch::Later { start: extent.start, position: durable.end })
+            }
+            // A replica fetches a part that its own log lacks from the others.
+            Some(_) => self.mismatch.filter(|mismatch| matches!(mismatch, LogMismatch::Other { .. })),
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! The files that say what a store is, relative to its root directory. docs/store.md lists who writes and removes each.
+
+/// The owner of the store keeps this file locked.
+pub const LOCK: &str = "lock";
+/// The store is open, or was not closed.
+pub const ABORT: &str = "abort";
+/// Says whether RocketMQ, a classic broker or a replica has written the log, and how far.
+pub const CHECKPOINT: &str = "checkpoint";
+/// Lets a master notice that its store is a copy.
+pub const ORIGIN: &str = "origin";
+/// The same for tiered storage, with the site at which the store has last run.
+pub const TIERED_ORIGIN: &str = "tiered-origin";
+/// With this file an operator lets one start use the log as it is.
+pub const ACCEPT_LOG: &str = "accept-log";
+/// The source and the progress of `mqbroker import`.
+pub const IMPORT: &str = "import.json";
+/// The lock by which the imports of earlier releases exclude each other.
+pub const IMPORT_LOCK: &str = "import.lock";
+/// `mqbroker restore` has not finished. The file names the directory of the log.
+pub const RESTORING: &str = "restoring";
+/// The store was restored from an object store, and no master has recorded the loss yet.
+pub const RESTORED: &str = "restored";
+/// The directory of Raft's own files.
+pub const RAFT: &str = "raft";
+/// `mqadmin backup` has copied the store from a replica.
+pub const BACKUP: &str = "raft/backup";
+/// The store was superseded, and runs again. It may have the only copy of messages that have expired.
+pub const RESCUE: &str = "raft/rescue";

@@ -1,0 +1,227 @@
+//! The lock of a store, and the right to write to it.
+//!
+//! Always true: an [`OwnedStore`] has held the lock since before its facts were read, and holds it until it is released or dropped.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use disk::{Disk, DiskError, DiskLock, OpenHow, Segments, replace_file};
+use parking_lot::Mutex;
+use store::{Hooks, MessageStore, StoreConfig, StoreError};
+
+use crate::decision::{Plan, decide};
+use crate::error::Refusal;
+use crate::facts::{Entry, Facts, absolute};
+use crate::mark;
+use crate::origin::{self, Origin, TieredOrigin};
+use crate::overlay::Overlay;
+use crate::purpose::Purpose;
+
+/// A store that no other process uses, and its facts. Nothing has been written to it.
+#[derive(Debug)]
+pub struct StoreDir {
+    disk: Arc<dyn Disk>,
+    config: StoreConfig,
+    /// `None` in a directory without a lock file. It may be a mistyped path or a bare mount point, where a refusal must leave nothing.
+    lock: Option<DiskLock>,
+    facts: Box<Facts>,
+}
+
+/// A store that this process may write to.
+#[derive(Debug)]
+pub struct OwnedStore {
+    disk: Arc<dyn Disk>,
+    config: StoreConfig,
+    lock: Mutex<Option<DiskLock>>,
+    facts: Box<Facts>,
+    plan: Plan,
+}
+
+impl StoreDir {
+    /// Locks the store that `config` names, and reads its marks.
+    pub fn lock(disk: &Arc<dyn Disk>, config: StoreConfig) -> Result<Self, Refusal> {
+        let path = config.root.join(mark::LOCK);
+        let lock = disk.exists(&path).then(|| lock_file(&**disk, &path)).transpose()?;
+        Ok(Self { facts: Box::new(Facts::read(disk, &config)), disk: Arc::clone(disk), config, lock })
+    }
+
+    /// What the marks say.
+    pub fn facts(&self) -> &Facts {
+        &self.facts
+    }
+
+    /// A disk for a closer look, such as at the entries of the log. What is written to it stays in memory.
+    pub fn overlay(&self) -> Arc<dyn Disk> {
+        Arc::new(Overlay::new(&self.disk, UNIX_EPOCH))
+    }
+
+    /// Takes the store for this purpose, unless [`decide`] refuses that.
+    pub fn own(self, purpose: Purpose<'_>) -> Result<OwnedStore, Refusal> {
+        let Self { disk, config, lock, facts } = self;
+        let (plan, root) = (decide(&facts, purpose)?, &config.root);
+        let Some(mut lock) = lock else {
+            disk.create_dir_all(root).map_err(failed("create", root))?;
+            let lock = Some(lock_file(&*disk, &root.join(mark::LOCK))?);
+            // Another process may have come and gone since the look.
+            return Self { facts: Box::new(Facts::read(&disk, &config)), disk, config, lock }.own(purpose);
+        };
+        if let Purpose::Import(_) = purpose {
+            lock = DiskLock::holding((lock, lock_file(&*disk, &root.join(mark::IMPORT_LOCK))?));
+        }
+        plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(OwnedStore { disk, config, lock: Mutex::new(Some(lock)), facts, plan })
+    }
+}
+
+impl OwnedStore {
+    /// What the marks said before the first write.
+    pub fn facts(&self) -> &Facts {
+        &self.facts
+    }
+
+    /// The disk of the store.
+    pub fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    /// The store as this owner has made it, under the same lock, for the next step of a command.
+    pub fn look_again(&self) -> StoreDir {
+        // The mark of an unfinished restore is this owner's.
+        let facts = Box::new(Facts { restoring: None, ..Facts::read(&self.disk, &self.config) });
+        StoreDir { disk: Arc::clone(&self.disk), config: self.config.clone(), lock: Some(self.held()), facts }
+    }
+
+    /// Lets another process have the store, once the stores that were opened from it are closed. The parts of a stopped broker may
+    /// still refer to this value.
+    pub fn release(&self) {
+        *self.lock.lock() = None;
+    }
+
+    fn held(&self) -> DiskLock {
+        self.lock.lock().clone().expect("a store is not opened after its release")
+    }
+
+    /// Opens the messages as a classic store, and recovers it.
+    pub fn open_store(&self, hooks: Hooks) -> Result<Arc<MessageStore>, StoreError> {
+        MessageStore::open_locked(self.held(), self.config.clone(), Arc::clone(&self.disk), hooks)
+    }
+
+    /// Opens them on a log that Raft writes.
+    pub fn open_store_on(
+        &self,
+        segments: &Arc<Segments>,
+        hooks: Hooks,
+    ) -> Result<Arc<MessageStore>, StoreError> {
+        let (segments, disk) = (Arc::clone(segments), Arc::clone(&self.disk));
+        MessageStore::open_locked_on(self.held(), segments, self.config.clone(), disk, hooks)
+    }
+
+    /// Deletes what the plan names. Either directory may be a mount point, so they stay.
+    pub fn clear(&self) -> Result<(), DiskError> {
+        for Entry { path, is_directory, .. } in &self.plan.removes {
+            match if *is_directory { self.disk.remove_dir_all(path) } else { self.disk.remove(path) } {
+                // A mount point, which is empty now.
+                Err(error) if *is_directory && error.kind() == ErrorKind::ResourceBusy => {}
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                removed => removed.map_err(failed("remove", path))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the store as unfinished, and empties it.
+    pub fn begin_restore(&self) -> Result<(), DiskError> {
+        let (path, log) = (self.facts.root.join(mark::RESTORING), absolute(&self.facts.log));
+        let text = log.as_os_str().as_encoded_bytes();
+        if self.plan.replaces_store && self.facts.restoring.is_none() {
+            // On a full disk the mark must not appear in part: the store is still intact.
+            replace_file(&*self.disk, &path, text)?;
+        } else {
+            // A temporary file would make an empty directory a used one.
+            let written = self.disk.open(&path, OpenHow::Create).and_then(|file| {
+                file.write_at(0, text)?;
+                file.set_len(text.len() as u64)?;
+                file.sync_data()?;
+                self.disk.sync_dir(&self.facts.root)
+            });
+            written.map_err(failed("write", &path))?;
+        }
+        self.clear()
+    }
+
+    /// Ends a restore from the object store. A backup brings its own mark.
+    pub fn mark_restored(&self) -> Result<(), DiskError> {
+        let (disk, root) = (&self.disk, &self.facts.root);
+        let path = root.join(mark::RESTORING);
+        disk.sync_dir(root).map_err(failed("sync", root))?;
+        disk.rename(&path, &root.join(mark::RESTORED))
+            .and_then(|()| disk.sync_dir(root))
+            .map_err(failed("rename", &path))
+    }
+
+    /// Removes the operator's mark after a start, so that it cannot excuse a later accident.
+    pub fn end_acceptance(&self) -> Result<(), DiskError> {
+        if !self.facts.accepts_log {
+            return Ok(());
+        }
+        let path = self.facts.root.join(mark::ACCEPT_LOG);
+        tracing::warn!(mark = %path.display(), "the commit log was accepted as it is; removing the mark");
+        self.remove_mark(mark::ACCEPT_LOG)
+    }
+
+    /// Makes the store the original, from which all copies differ that exist now.
+    pub fn mark_original(&self) -> Result<(), DiskError> {
+        let root = &self.facts.root;
+        self.remove_mark(mark::RESTORED)?;
+        if self.disk.identity(root).is_none() {
+            return self.remove_mark(mark::ORIGIN);
+        }
+        origin::write(&*self.disk, root, mark::ORIGIN, Origin::text)
+            .map_err(failed("write", &root.join(mark::ORIGIN)))
+    }
+
+    /// Has the next master on this store take it for a copy.
+    pub fn mark_slave(&self) -> Result<(), DiskError> {
+        match self.facts.origin {
+            Origin::Original | Origin::Unmarked => {
+                replace_file(&*self.disk, &self.facts.root.join(mark::ORIGIN), b"slave\n")
+            }
+            Origin::Copy | Origin::Restored | Origin::Backup => Ok(()),
+        }
+    }
+
+    /// Makes the store the original for tiered storage, at this site.
+    pub fn mark_tiered_original(&self, site: &str) -> io::Result<()> {
+        let text = |identity| Some(TieredOrigin::text(identity, site));
+        origin::write(&*self.disk, &self.facts.root, mark::TIERED_ORIGIN, text)
+    }
+
+    /// Creates a mark durably, unless it exists.
+    pub fn add_mark(&self, name: &str, content: &[u8]) -> Result<(), DiskError> {
+        let path = self.facts.root.join(name);
+        if self.disk.exists(&path) { Ok(()) } else { replace_file(&*self.disk, &path, content) }
+    }
+
+    /// Removes a mark durably, if it exists.
+    pub fn remove_mark(&self, name: &str) -> Result<(), DiskError> {
+        let path = self.facts.root.join(name);
+        if !self.disk.exists(&path) {
+            return Ok(());
+        }
+        let directory = path.parent().unwrap_or(&self.facts.root);
+        self.disk.remove(&path).and_then(|()| self.disk.sync_dir(directory)).map_err(failed("remove", &path))
+    }
+}
+
+fn lock_file(disk: &dyn Disk, path: &Path) -> Result<DiskLock, Refusal> {
+    disk.lock(path).map_err(|error| match error.kind() {
+        ErrorKind::WouldBlock => Refusal::Locked { path: path.to_owned() },
+        _ => DiskError::io("lock", path, error).into(),
+    })
+}
+
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
+    move |error| DiskError::io(action, path, error)
+}

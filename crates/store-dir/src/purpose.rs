@@ -1,0 +1,54 @@
+//! What a process wants with a store.
+
+use std::path::Path;
+
+/// Why a store is opened.
+#[derive(Debug, Clone, Copy)]
+pub enum Purpose<'a> {
+    /// A broker starts.
+    Serve(&'a Mode),
+    /// `mqbroker import` writes it from RocketMQ's store at this absolute path.
+    Import(&'a Path),
+    /// `mqbroker restore` writes it.
+    Restore(Source),
+    /// `mqbroker --beginNewGroup` makes it the beginning of a group.
+    BeginGroup(&'a Replica),
+}
+
+/// What a broker runs as.
+#[derive(Debug, Clone)]
+pub enum Mode {
+    /// A classic master, with slaves or without.
+    Master,
+    /// A classic slave.
+    Slave,
+    /// A member of a Raft group.
+    Replica(Replica),
+}
+
+/// Which replica the configuration describes.
+#[derive(Debug, Clone)]
+pub struct Replica {
+    /// `dLegerGroup`.
+    pub group: String,
+    /// The name of the group in its log, which also has that of the broker.
+    pub log_name: String,
+    /// `dLegerSelfId`.
+    pub self_id: String,
+    /// The number in it.
+    pub node: u64,
+    /// `mappedFileSizeCommitLog`.
+    pub segment_bytes: u64,
+}
+
+/// Where a restore gets the store from.
+#[derive(Debug, Clone, Copy)]
+pub enum Source {
+    /// The object store.
+    Bucket,
+    /// A backup, or the leader or master that was restored from one.
+    Backup {
+        /// Whether a store that is there may be deleted.
+        replace: bool,
+    },
+}
