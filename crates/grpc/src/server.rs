@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use net::{Accepted, Acceptor, Begun, Network, TrustedProxies};
-use runtime::of_process;
+use runtime::{of_process, supervised};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -66,7 +66,8 @@ impl Server {
         let (connections, drain_max) = (Arc::new(AtomicUsize::new(0)), config.drain_max);
         let (stopping, stop) = watch::channel(false);
         let open = OpenConnections { served, count: Arc::clone(&connections), tasks: JoinSet::new() };
-        let accepting = tokio::spawn(of_process(open.serve(acceptor, stop, drain_max)));
+        let accepting =
+            tokio::spawn(of_process(supervised("gRPC port", open.serve(acceptor, stop, drain_max))));
         Ok(Self { local_addr, connections, drain_max, stopping, accepting })
     }
 

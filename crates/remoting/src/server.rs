@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use net::{Accepted, Acceptor, Network, TrustedProxies};
-use runtime::of_process;
+use runtime::{of_process, supervised};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -88,7 +88,8 @@ impl Server {
             tasks: JoinSet::new(),
             by_id: BTreeMap::new(),
         };
-        let accepting = tokio::spawn(of_process(open.serve(acceptor, stop, drain_max)));
+        let accepting =
+            tokio::spawn(of_process(supervised("remoting port", open.serve(acceptor, stop, drain_max))));
         Ok(Self { local_addr, connections, drain_max, stopping, accepting })
     }
 

@@ -1,4 +1,6 @@
-//! Code that must not be left half done.
+//! Code that must not be left half done, and tasks that must not die unnoticed.
+
+use std::future::poll_fn;
 
 use crate::process::Process;
 
@@ -22,4 +24,10 @@ pub fn critical<T>(what: &str, work: impl FnOnce() -> T) -> T {
     let result = work();
     std::mem::forget(guard);
     result
+}
+
+/// A long-lived task: the process ends if it panics. Without the task, the server would look healthy and not work.
+pub fn supervised<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
+    let mut task = Box::pin(task);
+    poll_fn(move |cx| critical(name, || task.as_mut().poll(cx)))
 }

@@ -19,7 +19,7 @@ mod work;
 
 pub use activity::Activity;
 pub use clock::{Clock, SystemClock};
-pub use critical::critical;
+pub use critical::{critical, supervised};
 pub use grid::Grid;
 pub use histogram::{Durations, Histogram};
 pub use pool::{Pool, PoolFull, PoolLimits};

@@ -296,4 +296,20 @@ mod tests {
         // The second in which the process was stopped is over at once.
         assert_eq!(seconds.load(Ordering::SeqCst), 8);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_panic_of_a_supervised_task_ends_the_process() {
+        let process = Process::new("one", |_| {});
+        assert_eq!(process.spawn(crate::supervised("done", async { 7 })).await.unwrap(), 7);
+        let cancelled = process.spawn(crate::supervised("cancelled", std::future::pending::<()>()));
+        tokio::task::yield_now().await;
+        cancelled.abort();
+        assert!(cancelled.await.is_err() && !process.is_ended());
+        let clumsy = process.spawn(crate::supervised("clumsy", async {
+            tokio::task::yield_now().await;
+            resume_unwind(Box::new("slipped"))
+        }));
+        assert!(clumsy.await.is_err());
+        assert!(process.end_reason().is_some_and(|reason| reason.contains("clumsy")));
+    }
 }

@@ -10,7 +10,7 @@ use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, Tokio
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use runtime::{Runtime, of_process};
+use runtime::{Runtime, of_process, supervised};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::consensus::ordered_watch::OrderedWatch;
@@ -53,7 +53,7 @@ impl SimulatedTasks {
     }
 }
 
-/// Starts a task that ends with the log at the latest. Call it from another task of the log.
+/// Starts a task that ends with the log at the latest. Call it from another task of the log. Its panic ends the process.
 ///
 /// Tasks are boxed wherever many are started: tokio's part of a task is compiled for each type of future.
 pub(crate) fn spawn<T>(task: T) -> JoinHandle<T::Output>
@@ -61,7 +61,11 @@ where
     T: Future + Send + 'static,
     T::Output: Send + 'static,
 {
-    let task: BoxFuture<'static, T::Output> = Box::pin(task);
+    spawn_unsupervised(Box::pin(supervised("a task of the replicated log", task)))
+}
+
+/// The same for the task of one connection, whose panic costs only that connection.
+pub(crate) fn spawn_unsupervised<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
     match SIMULATED.try_with(Clone::clone) {
         Ok(simulated) => simulated.spawn(task),
         Err(_) => tokio::spawn(task),
@@ -139,10 +143,20 @@ impl AsyncRuntime for RaftRuntime {
 
 #[cfg(test)]
 mod tests {
+    use runtime::Process;
+
     use super::*;
 
     #[test]
     fn openrafts_own_suite_passes() {
         openraft_rt::testing::Suite::<RaftRuntime>::test_all();
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_a_task_of_the_log_ends_the_process() {
+        let (process, tasks) = (Process::new("n0", |_| {}), SimulatedTasks::new(Runtime::system()));
+        let start = async { spawn(async { panic!("slipped") }).await.is_err() };
+        let _ = process.spawn(async move { tasks.run(start).await }).await;
+        assert!(process.is_ended());
     }
 }

@@ -14,7 +14,7 @@ use openraft::raft::{
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::consensus::async_runtime::spawn;
+use crate::consensus::async_runtime::spawn_unsupervised;
 use crate::consensus::convert::raft_snapshot;
 use crate::consensus::entry_chain::EntryChain;
 use crate::consensus::follower_room::{FollowerRoom, REFUSAL_DELAY, header};
@@ -72,10 +72,10 @@ pub(crate) async fn serve(
         let Accepted { stream, place } = acceptor.next().await;
         let Some(not_greeted) = limit.admit(stream.peer().ip()) else { continue };
         let (replica, raft) = (replica.clone(), raft.clone());
-        spawn(async move {
+        spawn_unsupervised(Box::pin(async move {
             serve_one(stream, not_greeted, &replica, &raft, request_bytes_max, version_max).await;
             drop(place);
-        });
+        }));
     }
 }
 

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use grpc::messages::{Code, Status};
 use parking_lot::{Mutex, RwLock};
 use protocol::{RemotingCommand, ResponseCode};
-use runtime::of_process;
+use runtime::{of_process, supervised};
 
 use super::super::status::Outcome;
 use super::LocalBroker;
@@ -284,7 +284,8 @@ impl Upstream {
             Ok(link) => {
                 tracing::info!(broker, address = link.address, "the gRPC endpoint is connected to a broker");
                 *self.link.write() = Some(Arc::clone(&link));
-                tokio::spawn(of_process(watch(Arc::downgrade(self), Arc::clone(&link))));
+                let watching = watch(Arc::downgrade(self), Arc::clone(&link));
+                tokio::spawn(of_process(supervised("link to a broker", watching)));
                 Ok(link)
             }
             Err(error) => {
