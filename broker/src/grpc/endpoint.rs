@@ -54,8 +54,8 @@ impl GrpcEndpoint {
         let body_bytes_max = configs.map(|config| config.store.max_message_size.0).max().unwrap_or(0);
         let body_bytes_max = usize::try_from(body_bytes_max).unwrap_or(usize::MAX);
         let message_bytes_max = body_bytes_max.saturating_add(AROUND_BODY_BYTES).max(MESSAGE_BYTES_MIN);
-        let memory_bytes_max =
-            message_bytes_max.saturating_mul(MESSAGES_IN_BUDGET_MIN).max(Limits::default().memory_bytes_max);
+        let budget = runtime::memory::budget(Limits::default().memory_bytes_max);
+        let memory_bytes_max = message_bytes_max.saturating_mul(MESSAGES_IN_BUDGET_MIN).max(budget);
         let limits = Limits { message_bytes_max, memory_bytes_max };
         let (stopping, stops) = watch::channel(false);
         let (shared, tasks) = (Arc::new(Shared::new(parts, brokers, stops)), Tasks::new());

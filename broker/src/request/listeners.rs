@@ -162,7 +162,7 @@ fn bind(
     let keys = &config.broker;
     let server = ServerConfig {
         connections_max,
-        limits: ConnectionLimits { idle_max: keys.idle_max.duration(), ..ConnectionLimits::default() },
+        limits: ConnectionLimits { idle_max: keys.idle_max.duration(), ..ConnectionLimits::within_memory() },
         drain_max: keys.shutdown_wait.duration(),
         trusted_proxies: keys.trusted_proxies.clone(),
         tls_protocol: Some(grpc::HTTP2),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use runtime::memory::budget;
+
 /// A peer that sends a long frame more slowly than this is closed: 256 kbit/s.
 pub const FRAME_BYTES_PER_SECOND: usize = 32 * 1024;
 
@@ -34,6 +36,19 @@ pub struct ConnectionLimits {
     /// How many of this side's calls may wait for the peer's answers. Source: RocketMQ 5.3.3 `clientAsyncSemaphoreValue`,
     /// 65535.
     pub calls_max: usize,
+}
+
+impl ConnectionLimits {
+    /// The defaults, with smaller totals in a process that has little memory.
+    pub fn within_memory() -> Self {
+        let ample = Self::default();
+        Self {
+            queued_bytes_of_all_max: budget(ample.queued_bytes_of_all_max),
+            unfinished_bytes_max: budget(ample.unfinished_bytes_max),
+            request_bytes_of_all_max: budget(ample.request_bytes_of_all_max),
+            ..ample
+        }
+    }
 }
 
 impl Default for ConnectionLimits {

@@ -9,6 +9,7 @@ mod clock;
 mod critical;
 mod grid;
 mod histogram;
+pub mod memory;
 mod pool;
 mod process;
 mod runtime;

@@ -4,7 +4,6 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::consume_queue::UNIT_BYTES;
@@ -51,7 +50,7 @@ impl Default for ReadLimits {
             disk_count_max: 8,
             count_max: 160,
             scan_bytes: 16_000,
-            memory_span: *MEMORY_TOTAL / 100 * 40,
+            memory_span: runtime::memory::limit() / 100 * 40,
         }
     }
 }
@@ -199,19 +198,6 @@ fn delay(word: &str) -> Option<Duration> {
     };
     let count: u64 = word[..word.len() - 1].parse().ok()?;
     count.checked_mul(seconds).map(Duration::from_secs)
-}
-
-static MEMORY_TOTAL: LazyLock<u64> = LazyLock::new(memory_total);
-
-/// The machine's memory in bytes according to the kernel; 16 GiB where it is unknown.
-fn memory_total() -> u64 {
-    const UNKNOWN: u64 = 16 << 30;
-    let Ok(text) = std::fs::read_to_string("/proc/meminfo") else { return UNKNOWN };
-    text.lines()
-        .find_map(|line| {
-            line.strip_prefix("MemTotal:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
-        })
-        .map_or(UNKNOWN, |kib| kib * 1024)
 }
 
 #[cfg(test)]
