@@ -1,13 +1,16 @@
 //! Accepts connections up to a limit.
 //!
 //! Always true: beyond the limit a connection is closed as soon as it is accepted, so that the peer notices at once instead
-//! of waiting in the backlog. An error of `accept`, such as too many open files, ends nothing.
+//! of waiting in the backlog. An error of `accept`, such as too many open files, ends nothing. All ports of a process together
+//! leave it descriptors for its files.
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::network::Listener;
@@ -15,6 +18,11 @@ use crate::stream::Stream;
 
 /// The pause after an error of `accept`: trying again at once would only burn processor time.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// The last descriptors, up to a quarter of all, are reserved: a store that cannot open a file has failed.
+const RESERVE_MAX: u64 = 1_024;
+/// Each port may use this fraction of the reserve, so that the clients of one lock no replica or operator out of another.
+const RESERVE_PART: u64 = 8;
 
 /// A port, and a limited number of places for its connections.
 #[derive(Debug)]
@@ -67,18 +75,36 @@ impl Acceptor {
                     continue;
                 }
             };
-            if let Ok(place) = self.places.clone().try_acquire_owned() {
+            let reason = if self.takes_reserve(&stream) {
+                "the process is near its limit of open files (ulimit -n)"
+            } else if let Ok(place) = self.places.clone().try_acquire_owned() {
                 self.refused = 0;
                 return Accepted { stream, place: Place(place) };
-            }
-            refused(stream.peer(), "the port has reached its limit of connections (connectionsMax)");
+            } else {
+                "the port has reached its limit of connections (connectionsMax)"
+            };
+            refused(stream.peer(), reason);
             self.refused += 1;
             if self.refused.is_power_of_two() {
                 let (peer, limit) = (stream.peer(), self.connections_max);
-                tracing::warn!(%peer, limit, refused = self.refused, "connection limit reached; refusing connections");
+                tracing::warn!(%peer, limit, refused = self.refused, reason, "connection limit reached; refusing connections");
             }
         }
     }
+
+    fn takes_reserve(&self, stream: &Stream) -> bool {
+        let Some(socket) = stream.socket() else { return false };
+        let connections = self.connections_max - self.places.available_permits();
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        is_reserved(socket.as_raw_fd().unsigned_abs().into(), limit, connections as u64)
+    }
+}
+
+/// Whether a port with so many connections must give this descriptor back. The kernel hands out the lowest free number, so all
+/// below it are in use.
+fn is_reserved(descriptor: u64, limit: u64, connections: u64) -> bool {
+    let reserve = RESERVE_MAX.min(limit / 4);
+    descriptor >= limit - reserve && connections >= reserve / RESERVE_PART
 }
 
 #[cfg(test)]
@@ -131,5 +157,12 @@ mod tests {
         let began = tokio::time::Instant::now();
         while acceptor.next().await.stream.peer() != honest.local_addr().unwrap() {}
         assert_eq!(began.elapsed(), Duration::ZERO);
+    }
+
+    #[test]
+    fn only_the_first_connections_of_a_port_get_the_last_descriptors() {
+        assert!(!is_reserved(767, 1_024, 700) && is_reserved(768, 1_024, 700));
+        assert!(!is_reserved(900, 1_024, 31) && is_reserved(900, 1_024, 32));
+        assert!(!is_reserved(64_000, 65_536, 20_000) && is_reserved(65_000, 65_536, 20_000));
     }
 }

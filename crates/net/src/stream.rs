@@ -72,7 +72,7 @@ impl Stream {
     }
 
     /// The socket, if it is one of this machine.
-    fn socket(&self) -> Option<SockRef<'_>> {
+    pub(crate) fn socket(&self) -> Option<SockRef<'_>> {
         match self {
             Self::Tcp { socket, .. } => Some(SockRef::from(socket)),
             Self::Memory(_) => None,
