@@ -95,7 +95,7 @@ impl Config {
             .bind(&mut config.auth)
             .bind(&mut config.tiered)
             .inert(&inert_keys());
-        let bound = check_promises(check(binding, &config), &config, changes).finish()?;
+        let bound = check_promises(check(binding, &config, changes), &config, changes).finish()?;
         Ok((config, bound))
     }
 
@@ -256,7 +256,9 @@ fn check_promises<'a>(mut binding: Binding<'a>, config: &Config, changes: &Prope
 }
 
 /// Checks the values against each other, and the form of texts.
-fn check<'a>(binding: Binding<'a>, config: &Config) -> Binding<'a> {
+fn check<'a>(binding: Binding<'a>, config: &Config, changes: &Properties) -> Binding<'a> {
+    // A change of another key must not fail while a name does not resolve.
+    let keeps_metrics = changes.iter().all(|(key, _)| !key.starts_with("metrics"));
     let (broker, store) = (&config.broker, &config.store);
     let is_open_or_host = |text: &str| text.trim().is_empty() || is_host(text);
     let mut binding = binding
@@ -274,7 +276,8 @@ fn check<'a>(binding: Binding<'a>, config: &Config) -> Binding<'a> {
             "an IP address or a host name",
         )
         .check(
-            broker.metrics_exporter == MetricsExporter::Disable
+            keeps_metrics
+                || broker.metrics_exporter == MetricsExporter::Disable
                 || broker.metrics_host.trim().is_empty()
                 || ip_of(&broker.metrics_host).is_some(),
             "metricsPromExporterHost",
@@ -365,6 +368,14 @@ mod tests {
 
     fn parse(text: &str) -> Result<(Config, Bound), DaemonError> {
         Config::parse(&Properties::parse(text).expect("properties"))
+    }
+
+    #[test]
+    fn a_name_that_no_longer_resolves_stops_no_change_of_another_key() {
+        let mut config = parse("metricsExporterType=PROM").unwrap().0;
+        config.broker.metrics_host = "no\0name".to_owned();
+        assert!(config.with(&Properties::from_iter([("fileReservedTime", "1")])).is_ok());
+        assert!(config.with(&Properties::from_iter([("metricsPromExporterHost", "no\0name")])).is_err());
     }
 
     #[test]
