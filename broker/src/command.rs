@@ -114,10 +114,27 @@ fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
     let log_directory = starts.first().map_or("", |start| &start.config.broker.log_directory);
     command::start_logging(log_directory, "broker", &bound).map_err(BrokerError::from)?;
     arguments.options.tell_ignored();
+    starts.iter().for_each(|start| log_store(&start.config));
     for advice in starts.iter().filter_map(|start| reachability::advice(&start.config, Place::here())) {
         tracing::warn!("{advice}");
     }
     Ok(network_threads()?.block_on(run_all(starts))?)
+}
+
+/// Logs where the messages are: in a container, a store outside of its volumes is lost with it.
+fn log_store(config: &Config) {
+    let [root, log] =
+        [config.root_dir(), config.commit_log_dir()].map(|path| std::path::absolute(&path).unwrap_or(path));
+    let (root, log) = (root.display(), log.display());
+    tracing::info!("opening the store: storePathRootDir={root} storePathCommitLog={log}");
+    if let Some(home) = &daemon::home::OF_STORE.passed_over
+        && config.root_dir() == Config::default().root_dir()
+    {
+        tracing::warn!(
+            "keeping the existing store in {root}, although RocketMQ would use {home}/store. If only that is a volume, \
+             stop the broker and move the store there"
+        );
+    }
 }
 
 /// The runtime that serves connections.
@@ -180,6 +197,7 @@ fn announce(broker: &Broker) {
 
 /// One start for each file; without a file one with the defaults.
 fn load_all(arguments: &Arguments) -> Result<(Vec<Start>, Bound), BrokerError> {
+    arguments.options.check_ignored("mqbroker", !arguments.config_files.is_empty())?;
     let mut files: Vec<Option<PathBuf>> = arguments.config_files.iter().cloned().map(Some).collect();
     if files.is_empty() {
         files.push(None);

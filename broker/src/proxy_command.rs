@@ -42,6 +42,7 @@ pub fn run_proxy_command(arguments: impl IntoIterator<Item = OsString>) -> ExitC
 }
 
 fn serve(arguments: &Arguments) -> Result<(), BrokerError> {
+    arguments.options.check_ignored("mqproxy", arguments.config_file.is_some())?;
     let (config, bound) = load(arguments)?;
     if let Some(important_only) = arguments.options.print() {
         command::print_warnings(&bound);

@@ -41,6 +41,7 @@ pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn serve(arguments: &Arguments) -> Result<(), NamesrvError> {
+    arguments.options.check_ignored("mqnamesrv", arguments.config_file.is_some())?;
     let (config, bound) = load(arguments)?;
     if let Some(important_only) = arguments.options.print() {
         command::print_warnings(&bound);

@@ -7,7 +7,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use daemon::config::{effective, home, host_ip};
+use daemon::config::{effective, host_ip};
+use daemon::home::OF_NAMESRV;
 use daemon::tls::TlsKeys;
 use daemon::{Binding, Bound, DaemonError, Millis, Properties, Seconds, Section};
 use net::TrustedProxies;
@@ -29,9 +30,9 @@ daemon::settings! {
     /// Routing, storage, logging and metrics.
     pub struct NamesrvConfig {
         /// File that stores the KV configuration, including that of ordered topics. The known Raft groups are stored beside it.
-        kv_config_path: String = home() + "/namesrv/kvConfig.json", "kvConfigPath", important, local;
+        kv_config_path: String = OF_NAMESRV.path.clone() + "/namesrv/kvConfig.json", "kvConfigPath", important, local;
         /// File to which `mqadmin updateNamesrvConfig` saves changes. With `-c`, that file is used.
-        config_store_path: String = home() + "/namesrv/namesrv.properties", "configStorePath", important, local;
+        config_store_path: String = OF_NAMESRV.path.clone() + "/namesrv/namesrv.properties", "configStorePath", important, local;
         /// Whether routes include the topic's order configuration (KV namespace ORDER_TOPIC_CONFIG).
         order_message_enable: bool = false, "orderMessageEnable", live;
         /// Whether the response to a broker's registration includes the order configuration of all topics.

@@ -106,6 +106,9 @@ impl Collector for Page {
             help,
             [(NO_LABELS, read(&counters.routes_cached))],
         )?;
+        let dropped = [(NO_LABELS, daemon::output::dropped_lines())];
+        let help = "log lines that could not be written";
+        write_counter(&mut page, "rocketmq_namesrv_log_lines_dropped", help, dropped)?;
         let (brokers, topics) = {
             let table = state.table.read();
             (table.address_count(), table.topic_count())

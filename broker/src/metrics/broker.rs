@@ -22,6 +22,8 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
         "start time of the broker, in Unix seconds",
         started,
     )?;
+    let dropped = vec![(labels(&[]), daemon::output::dropped_lines())];
+    page.counter("rocketmq_broker_log_lines_dropped", "log lines that could not be written", dropped)?;
     page.gauge("rocketmq_processor_watermark", "queued requests, by processor", waiting(parts))
 }
 

@@ -29,7 +29,7 @@ daemon::settings! {
     /// Storage, flushing, retention, delays, classic replication.
     pub struct StoreKeys {
         /// Root directory of the store.
-        root_dir: String = format!("{}/store", daemon::config::home()), "storePathRootDir", important;
+        root_dir: String = format!("{}/store", daemon::home::OF_STORE.path), "storePathRootDir", important;
         /// Directory of the commit log. If empty, `commitlog` under storePathRootDir.
         commit_log_dir: String = String::new(), "storePathCommitLog", important;
         /// Size of one commit-log file, in bytes.

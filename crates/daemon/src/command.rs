@@ -6,7 +6,6 @@
 
 use std::ffi::OsString;
 use std::fmt::Display;
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -15,6 +14,8 @@ use clap::{Args, Parser};
 use crate::config::{Bound, read_file};
 use crate::error::DaemonError;
 use crate::logging::{self, LogTarget};
+pub use crate::output::say;
+use crate::output::{flush, say_error};
 use crate::properties::Properties;
 use crate::suggestion::hint;
 
@@ -36,7 +37,7 @@ pub struct ServerOptions {
     /// Print the important settings and exit.
     #[arg(short = 'm', long = "printImportantConfig")]
     pub print_important: bool,
-    /// Positional arguments are ignored, as in RocketMQ, because existing start scripts pass them.
+    /// Positional arguments, which existing start scripts pass.
     #[arg(hide = true)]
     pub ignored: Vec<String>,
 }
@@ -60,6 +61,11 @@ impl ServerOptions {
     /// Whether the configuration is to be printed instead of serving, and then whether only the important keys.
     pub fn print(&self) -> Option<bool> {
         (self.print_all || self.print_important).then_some(!self.print_all)
+    }
+
+    /// Refuses positional arguments that stand for another program than `program`, or for another configuration.
+    pub fn check_ignored(&self, program: &str, has_file: bool) -> Result<(), DaemonError> {
+        crate::positional::check(program, &self.ignored, has_file)
     }
 
     /// Warns of words that had no effect; logging must have begun.
@@ -94,10 +100,12 @@ pub fn run<A: Parser, E: Display>(
             return ExitCode::from(if message.use_stderr() { EXIT_OPTIONS } else { 0 });
         }
     };
-    match serve(&arguments) {
+    let outcome = serve(&arguments);
+    flush();
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "{program}: {error}");
+            say_error(&format!("{program}: {error}"));
             ExitCode::from(EXIT_START)
         }
     }
@@ -122,7 +130,7 @@ pub fn start_logging(directory: &str, name: &str, bound: &Bound) -> Result<(), D
 /// Prints the warnings about a configuration on stderr, for `-p` and `-m`, which log nothing.
 pub fn print_warnings(bound: &Bound) {
     for (key, warning) in warnings(bound) {
-        let _ = writeln!(std::io::stderr(), "warning: {}: {warning}", key.escape_debug());
+        say_error(&format!("warning: {}: {warning}", key.escape_debug()));
     }
 }
 
@@ -134,12 +142,6 @@ fn warnings(bound: &Bound) -> impl Iterator<Item = (&String, String)> {
     let comment = "the value includes the # and what follows: put comments on a line of their own";
     let replaced = bound.replaced.iter().map(|(key, advice)| (key, (*advice).to_owned()));
     unknown.chain(bound.commented.iter().map(move |key| (key, comment.to_owned()))).chain(replaced)
-}
-
-/// Prints a line on stdout; a closed stdout is no reason to stop.
-pub fn say(line: &str) {
-    let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
 #[cfg(test)]

@@ -69,6 +69,17 @@ pub enum DaemonError {
         /// The system's error.
         source: io::Error,
     },
+    /// A thread that writes the log cannot be started.
+    #[error("cannot start a thread for the log: {0}")]
+    LogThread(io::Error),
+    /// An argument that is no option, and must not be ignored.
+    #[error("unexpected argument {word:?}: {advice}")]
+    UnexpectedArgument {
+        /// The argument.
+        word: String,
+        /// What to write instead.
+        advice: String,
+    },
     /// Logging was started before in this process.
     #[error("logging is already initialised in this process")]
     LogStarted,

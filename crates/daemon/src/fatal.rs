@@ -1,7 +1,6 @@
 //! The end of a process that can no longer keep its promises.
 
 use std::fmt;
-use std::io::Write;
 
 use runtime::Process;
 
@@ -13,6 +12,6 @@ pub const EXIT_FATAL: i32 = 70;
 pub fn fatal(reason: impl fmt::Display) -> ! {
     tracing::error!("fatal: {reason}");
     Process::exit_simulated(&reason.to_string());
-    let _ = writeln!(std::io::stderr(), "fatal: {reason}");
+    crate::output::say_error(&format!("fatal: {reason}"));
     std::process::exit(EXIT_FATAL)
 }

@@ -4,17 +4,18 @@
 //! tracing-subscriber (`info,broker=debug`). Always true: the newest file has the plain name, older ones `.1`, `.2`, …,
 //! and never more than the configured bytes are kept. Called once, by each program's `main`.
 
-use std::fs::{File, OpenOptions};
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::MetadataExt;
+use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
 
 use crate::error::DaemonError;
 use crate::log_guard::Guarded;
+use crate::output::{self, LOG_FILE, STDERR};
 
 /// The environment variables that set the level, first one first.
 const LEVEL_VARIABLES: [&str; 2] = ["TRIREME_LOG", "RUST_LOG"];
@@ -55,21 +56,38 @@ impl LogTarget {
 /// Starts logging for the whole process.
 pub fn start(target: LogTarget) -> Result<(), DaemonError> {
     let filter = filter()?;
-    let lines = tracing_subscriber::fmt().with_env_filter(filter);
-    let started = match target {
-        LogTarget::Stderr => {
-            let is_coloured = io::stderr().is_terminal();
-            lines.with_ansi(is_coloured).with_writer(Guarded::new(io::stderr, is_coloured)).try_init()
-        }
+    let is_file = target != LogTarget::Stderr;
+    let (log, is_coloured) = match target {
+        LogTarget::Stderr => (&STDERR, io::stderr().is_terminal()),
         LogTarget::File { directory, name, file_bytes_max, files_kept } => {
             let path = directory.join(format!("{name}.log"));
             let file = RotatingFile::open(&path, file_bytes_max, files_kept)
                 .map_err(|source| DaemonError::LogUnwritable { path, source })?;
-            let file = SharedFile(Arc::new(Mutex::new(file)));
-            lines.with_ansi(false).with_writer(Guarded::new(file, false)).try_init()
+            LOG_FILE.start("log-file", file).map_err(DaemonError::LogThread)?;
+            (&LOG_FILE, false)
         }
     };
-    started.map_err(|_| DaemonError::LogStarted)
+    output::detach().map_err(DaemonError::LogThread)?;
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(is_coloured);
+    lines
+        .with_writer(Guarded::new(move || log, is_coloured))
+        .try_init()
+        .map_err(|_| DaemonError::LogStarted)?;
+    std::panic::set_hook(Box::new(move |panic| report_panic(panic, is_file)));
+    Ok(())
+}
+
+/// Writes a panic out before it unwinds, which may abort the process. The default hook would wait for a stalled stderr for ever.
+fn report_panic(panic: &PanicHookInfo<'_>, has_log_file: bool) {
+    let mut text = format!("thread '{}' {panic}", std::thread::current().name().unwrap_or("<unnamed>"));
+    if has_log_file {
+        tracing::error!("{text}");
+    }
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        text = format!("{text}\n{backtrace}");
+    }
+    output::say_error(&text);
 }
 
 fn filter() -> Result<EnvFilter, DaemonError> {
@@ -82,28 +100,6 @@ fn filter() -> Result<EnvFilter, DaemonError> {
         reason: reason.to_string(),
     };
     EnvFilter::builder().parse(&value).map_err(wrong)
-}
-
-/// One file, written by the thread that holds the lock.
-#[derive(Clone)]
-struct SharedFile(Arc<Mutex<RotatingFile>>);
-
-impl<'a> MakeWriter<'a> for SharedFile {
-    type Writer = Self;
-
-    fn make_writer(&'a self) -> Self {
-        self.clone()
-    }
-}
-
-impl Write for SharedFile {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.lock().write(line)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.lock().file.flush()
-    }
 }
 
 /// A file that is renamed when it is full.
@@ -125,14 +121,15 @@ impl RotatingFile {
         Ok(Self { path: path.to_owned(), file, bytes, bytes_max, kept })
     }
 
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
-            // While that is not possible, for example because the process has too many open files, this file goes on.
-            let _ = self.rotate();
+    /// Follows a tool such as logrotate that has moved, deleted or truncated the file.
+    fn follow_path(&mut self) -> io::Result<()> {
+        let open = self.file.metadata()?;
+        self.bytes = open.len();
+        let is_open = |named: Metadata| (named.dev(), named.ino()) == (open.dev(), open.ino());
+        if !self.path.metadata().is_ok_and(is_open) {
+            *self = Self::open(&self.path, self.bytes_max, self.kept)?;
         }
-        let written = self.file.write(line)?;
-        self.bytes += written as u64;
-        Ok(written)
+        Ok(())
     }
 
     /// Creates a new file, and then renames every older one to the next number, which removes the oldest. Whichever step fails,
@@ -163,6 +160,21 @@ impl RotatingFile {
     }
 }
 
+impl Write for RotatingFile {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        // While one of these fails, for example because the process has too many open files, the open file stays in use.
+        let _ = self.follow_path();
+        if self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
+            let _ = self.rotate();
+        }
+        self.file.write(line)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -173,7 +185,7 @@ mod tests {
         let path = directory.path().join("deep/er/broker.log");
         let mut file = RotatingFile::open(&path, 10, 2).unwrap();
         for line in ["one 6\n", "two 6\n", "three 8\n", "four 7\n", "a line longer than a whole file\n"] {
-            file.write(line.as_bytes()).unwrap();
+            file.write_all(line.as_bytes()).unwrap();
         }
         let read = |name: &str| std::fs::read_to_string(path.with_file_name(name)).ok();
         assert_eq!(read("broker.log").unwrap(), "a line longer than a whole file\n");
@@ -190,17 +202,17 @@ mod tests {
             let mut file = RotatingFile::open(&path, 10, 3).unwrap();
             ["one 6\n", "two 6\n", "three 8\n"]
                 .iter()
-                .for_each(|line| _ = file.write(line.as_bytes()).unwrap());
+                .for_each(|line| file.write_all(line.as_bytes()).unwrap());
             let blocked = directory.path().join(in_the_way);
             std::fs::create_dir_all(blocked.join("not empty")).unwrap();
             for _ in 0..5 {
-                file.write(b"more 7\n").unwrap();
+                file.write_all(b"more 7\n").unwrap();
             }
             let read = |name: &str| std::fs::read_to_string(path.with_file_name(name)).unwrap();
             assert_eq!(read("broker.log"), format!("three 8\n{}", "more 7\n".repeat(5)));
             assert_eq!((read("broker.log.1"), read("broker.log.2")), ("two 6\n".into(), "one 6\n".into()));
             std::fs::remove_dir_all(blocked).unwrap();
-            file.write(b"last 7\n").unwrap();
+            file.write_all(b"last 7\n").unwrap();
             assert_eq!(read("broker.log"), "last 7\n");
             assert_eq!((read("broker.log.2"), read("broker.log.3")), ("two 6\n".into(), "one 6\n".into()));
         }
@@ -211,7 +223,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("namesrv.log");
         for _ in 0..2 {
-            RotatingFile::open(&path, 100, 2).unwrap().write(b"line\n").unwrap();
+            RotatingFile::open(&path, 100, 2).unwrap().write_all(b"line\n").unwrap();
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "line\nline\n");
     }
@@ -223,5 +235,24 @@ mod tests {
         std::fs::write(&taken, "a file, no directory").unwrap();
         let error = start(LogTarget::file(&taken, "broker")).unwrap_err();
         assert!(error.to_string().contains("taken/broker.log"), "{error}");
+    }
+
+    #[test]
+    fn the_log_follows_a_rotation_by_another_program() {
+        let rotations: [fn(&Path) -> io::Result<()>; 3] = [
+            |path| std::fs::rename(path, path.with_extension("old")),
+            |path| std::fs::remove_dir_all(path.parent().unwrap()),
+            |path| std::fs::write(path, ""),
+        ];
+        for rotate in rotations {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("logs/broker.log");
+            let mut file = RotatingFile::open(&path, 10, 2).unwrap();
+            file.write_all(b"before\n").unwrap();
+            rotate(&path).unwrap();
+            file.write_all(b"after\n").unwrap();
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), "after\n");
+            assert!(!file.beside("1").exists());
+        }
     }
 }

@@ -3,6 +3,10 @@
 //! Always true: once made, the request stays, and later waiters see it too. Every long-lived task waits for it, through
 //! [`crate::Tasks`] or directly.
 
+use std::future::poll_fn;
+use std::task::Poll;
+
+use runtime::supervised;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -25,17 +29,16 @@ impl Shutdown {
     }
 
     /// Requested by SIGINT, SIGTERM or SIGHUP. After a second signal the stop does not wait for clients and other servers any
-    /// more, a third ends the process at once.
+    /// more, a third ends the process at once. An ignored SIGHUP stays ignored.
     ///
     /// Must be called inside a tokio runtime. The listening task lives as long as the runtime.
     pub fn on_signals() -> Result<Self, DaemonError> {
-        let interrupt = signal(SignalKind::interrupt()).map_err(DaemonError::Signals)?;
-        let terminate = signal(SignalKind::terminate()).map_err(DaemonError::Signals)?;
-        // As in Java: without this a closed terminal would kill the process.
-        let hangup = signal(SignalKind::hangup()).map_err(DaemonError::Signals)?;
+        let has_terminal = std::fs::File::open("/dev/tty").is_ok();
+        let signals =
+            stop_signals(ignored_signals(), has_terminal).map(|(name, kind)| Ok((name, signal(kind)?)));
+        let signals = signals.collect::<Result<_, _>>().map_err(DaemonError::Signals)?;
         let shutdown = Self::new();
-        let signals = [("SIGINT", interrupt), ("SIGTERM", terminate), ("SIGHUP", hangup)];
-        let _ends_with_the_runtime = tokio::spawn(listen(shutdown.clone(), signals));
+        let _ends_with_the_runtime = tokio::spawn(supervised("signals", listen(shutdown.clone(), signals)));
         Ok(shutdown)
     }
 
@@ -71,17 +74,36 @@ impl Shutdown {
     }
 }
 
-async fn listen(shutdown: Shutdown, signals: [(&'static str, Signal); 3]) {
-    let [mut interrupt, mut terminate, mut hangup] = signals;
+/// The mask of the signals that this process ignores. Without `/proc` any of them may be.
+fn ignored_signals() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(u64::MAX)
+}
+
+/// The signals that request a stop. A server under `nohup` outlives its terminal, and a Ctrl-C there to the script that started it.
+/// Elsewhere an ignored SIGINT counts: a script's background jobs all ignore it, and scripts stop them with `kill -INT`.
+fn stop_signals(ignored: u64, has_terminal: bool) -> impl Iterator<Item = (&'static str, SignalKind)> {
+    let is_ignored = |kind: SignalKind| ignored & (1 << (kind.as_raw_value() - 1)) != 0;
+    let (interrupt, hangup) = (SignalKind::interrupt(), SignalKind::hangup());
+    let outlives_ctrl_c = has_terminal && is_ignored(hangup) && is_ignored(interrupt);
+    let interrupt = (!outlives_ctrl_c).then_some(("SIGINT", interrupt));
+    let hangup = (!is_ignored(hangup)).then_some(("SIGHUP", hangup));
+    [interrupt, Some(("SIGTERM", SignalKind::terminate())), hangup].into_iter().flatten()
+}
+
+async fn listen(shutdown: Shutdown, mut signals: Vec<(&'static str, Signal)>) {
     loop {
-        let name = tokio::select! {
-            biased;
-            _ = interrupt.1.recv() => interrupt.0,
-            _ = terminate.1.recv() => terminate.0,
-            _ = hangup.1.recv() => hangup.0,
-        };
+        let name = poll_fn(|cx| {
+            let received = signals
+                .iter_mut()
+                .find_map(|(name, signal)| signal.poll_recv(cx).is_ready().then_some(*name));
+            received.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await;
         if shutdown.hurried.is_cancelled() {
             tracing::warn!("{name} received a third time; exiting immediately");
+            crate::output::flush();
             std::process::exit(EXIT_SECOND_SIGNAL);
         }
         if shutdown.is_requested() {
@@ -118,5 +140,19 @@ mod tests {
         shutdown.hurry();
         shutdown.hurried().await;
         assert!(shutdown.is_requested());
+    }
+
+    #[test]
+    fn nohup_keeps_the_signals_of_a_terminal_away() {
+        for (ignored, has_terminal, expected) in [
+            (0b00, true, "SIGINT SIGTERM SIGHUP"),
+            (0b10, true, "SIGINT SIGTERM SIGHUP"),
+            (0b01, true, "SIGINT SIGTERM"),
+            (0b11, false, "SIGINT SIGTERM"),
+            (0b11, true, "SIGTERM"),
+        ] {
+            let names: Vec<_> = stop_signals(ignored, has_terminal).map(|(name, _)| name).collect();
+            assert_eq!(names.join(" "), expected);
+        }
     }
 }

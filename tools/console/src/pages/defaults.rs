@@ -29,7 +29,7 @@ pub(super) fn defaults(address: &str, values: &Properties) -> Properties {
     }
     // The default is in the home of the broker's account. Only a path with another end is known to differ from it.
     let root = defaults.remove(ROOT_DIR).unwrap_or_default();
-    let in_home = root.strip_prefix(&daemon::config::home()).unwrap_or(&root);
+    let in_home = root.strip_prefix(&daemon::home::OF_STORE.path).unwrap_or(&root);
     if values.get(ROOT_DIR).is_some_and(|value| !value.ends_with(in_home)) {
         defaults.insert(ROOT_DIR, format!("$HOME{in_home}"));
     }

@@ -17,4 +17,5 @@ mod programs;
 mod reference;
 mod servers;
 mod test_kit;
+mod unix;
 mod watchdog;

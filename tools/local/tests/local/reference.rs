@@ -21,7 +21,8 @@ fn table(page: &mut String, title: &str, sections: &[&dyn Section], is_shared: i
     for section in sections {
         for key in section.keys() {
             let default = section.get(key.name).unwrap();
-            let in_home = default.strip_prefix(&daemon::config::home());
+            let homes = [&daemon::home::OF_STORE, &daemon::home::OF_NAMESRV];
+            let in_home = homes.iter().find_map(|home| default.strip_prefix(&home.path));
             let default = in_home
                 .filter(|_| key.name.contains("Path"))
                 .map_or_else(|| default.clone(), |rest| format!("$HOME{rest}"));

@@ -1,0 +1,156 @@
+//! The home directories of the default paths: where RocketMQ would keep its files, unless ours are already under `HOME`.
+//!
+//! Always true: files under `HOME`, or under the working directory where that is not set, stay in use (docs/adr/0073).
+
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use rustix::fs::{Access, access};
+
+/// The variables whose options reach RocketMQ's JVM; later ones override earlier ones.
+const JAVA_VARIABLES: [&str; 4] = ["JAVA_TOOL_OPTIONS", "JAVA_OPT", "JAVA_OPT_EXT", "_JAVA_OPTIONS"];
+/// Only some images of RocketMQ read this one, so it counts only together with a volume.
+const IMAGE_VARIABLE: &str = "JAVA_OPTS";
+/// The homes in RocketMQ's images.
+const IMAGE_HOMES: [&str; 2] = ["/home/rocketmq", "/root"];
+
+/// The home of a broker's `store`. If RocketMQ's cannot be written, the start fails.
+pub static OF_STORE: LazyLock<Home> = LazyLock::new(|| {
+    // `mqbroker import` puts its store beside RocketMQ's, which may be gone since.
+    Home::choose(crate::config::home(), Environment::read().home_for("store"), &["store", "store.trireme"])
+});
+
+/// The home of `namesrv`. It holds no message, and so a home that cannot be written is no reason to stop.
+pub static OF_NAMESRV: LazyLock<Home> = LazyLock::new(|| {
+    let is_usable = |home: &String| is_writable(home) || is_writable(&format!("{home}/namesrv"));
+    Home::choose(
+        crate::config::home(),
+        Environment::read().home_for("namesrv").filter(is_usable),
+        &["namesrv"],
+    )
+});
+
+/// The directory in which a default path lies.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Home {
+    /// The one in use.
+    pub path: String,
+    /// The one that RocketMQ would use, if that is another.
+    pub passed_over: Option<String>,
+}
+
+impl Home {
+    fn choose(own: String, of_rocketmq: Option<String>, directories: &[&str]) -> Self {
+        let has_files = |name: &&str| match std::fs::read_dir(Path::new(&own).join(name)) {
+            Ok(mut entries) => entries.next().is_some(),
+            // It may be unreadable, or a link to a disk that is not mounted.
+            Err(_) => Path::new(&own).join(name).symlink_metadata().is_ok(),
+        };
+        match of_rocketmq.filter(|other| Path::new(other) != Path::new(&own)) {
+            Some(path) if !directories.iter().any(has_files) => Self { path, passed_over: None },
+            passed_over => Self { path: own, passed_over },
+        }
+    }
+}
+
+/// What tells where RocketMQ's home would be.
+#[derive(Default)]
+struct Environment {
+    java_options: String,
+    image_options: String,
+    mount_points: Vec<PathBuf>,
+    homes_of_accounts: Vec<String>,
+    /// The home of this process's account, if `HOME` is not set.
+    fallback: Option<String>,
+}
+
+impl Environment {
+    fn read() -> Self {
+        let variable = |name: &str| std::env::var(name).unwrap_or_default();
+        let read = |path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned();
+        let (mounts, passwd) = (read("/proc/self/mounts"), read("/etc/passwd"));
+        let accounts = passwd.lines().filter_map(|line| line.split(':').nth(2).zip(line.split(':').nth(5)));
+        let uid = rustix::process::geteuid().as_raw().to_string();
+        let own = accounts.clone().find(|(id, _)| *id == uid).map(|(_, home)| home.to_owned());
+        Self {
+            java_options: JAVA_VARIABLES.map(variable).join(" "),
+            image_options: variable(IMAGE_VARIABLE),
+            mount_points: mounts
+                .lines()
+                .filter_map(|line| line.split(' ').nth(1))
+                .map(PathBuf::from)
+                .collect(),
+            homes_of_accounts: accounts.map(|(_, home)| home.to_owned()).collect(),
+            fallback: own.filter(|home| variable("HOME").is_empty() && is_writable(home)),
+        }
+    }
+
+    /// The home in which RocketMQ would have `directory`; `None` for `HOME`.
+    fn home_for(&self, directory: &str) -> Option<String> {
+        let is_volume = |home: &&str| {
+            let path = Path::new(home);
+            // On a host these are the files of another user.
+            !self.homes_of_accounts.iter().any(|taken| Path::new(taken) == path)
+                && self
+                    .mount_points
+                    .iter()
+                    .any(|point| point == path || point.starts_with(path.join(directory)))
+        };
+        let volume = IMAGE_HOMES.into_iter().chain(user_home(&self.image_options)).find(is_volume);
+        user_home(&self.java_options).or(volume).or(self.fallback.as_deref()).map(str::to_owned)
+    }
+}
+
+fn user_home(options: &str) -> Option<&str> {
+    const QUOTES: [char; 2] = ['"', '\''];
+    let mut options = options.split_ascii_whitespace().rev();
+    let home = options.find_map(|option| option.trim_matches(QUOTES).strip_prefix("-Duser.home="))?;
+    Some(home.trim_matches(QUOTES)).filter(|home| !home.is_empty())
+}
+
+fn is_writable(directory: &str) -> bool {
+    access(directory, Access::WRITE_OK).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_home_of_rocketmq_follows_from_its_options_and_volumes() {
+        for (java, image, mount, account, expected) in [
+            ("-Xmx1g", "", "/data", "", None),
+            ("-Duser.home=/a -Xmx1g \"-Duser.home=/b\"", "", "/home/rocketmq", "", Some("/b")),
+            ("", "", "/home/rocketmq/store", "", Some("/home/rocketmq")),
+            ("", "", "/home/rocketmq/store/commitlog", "", Some("/home/rocketmq")),
+            ("", "", "/home/rocketmq", "", Some("/home/rocketmq")),
+            ("", "", "/root", "", Some("/root")),
+            ("", "", "/home/rocketmq/logs", "", None),
+            ("", "", "/home/rocketmq/store", "/home/rocketmq", None),
+            ("", "-Duser.home=/opt", "/opt/store", "", Some("/opt")),
+            ("", "-Duser.home=/opt", "/data", "", None),
+        ] {
+            let environment = Environment {
+                java_options: java.to_owned(),
+                image_options: image.to_owned(),
+                mount_points: vec!["/".into(), mount.into()],
+                homes_of_accounts: vec![account.to_owned()],
+                fallback: None,
+            };
+            assert_eq!(environment.home_for("store").as_deref(), expected, "{java} {image} {mount}");
+        }
+        let without_home = Environment { fallback: Some("/home/mq".to_owned()), ..Environment::default() };
+        assert_eq!(without_home.home_for("store").unwrap(), "/home/mq");
+    }
+
+    #[test]
+    fn a_new_store_goes_to_the_home_of_rocketmq_and_an_existing_one_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let own = directory.path().display().to_string();
+        let choose = |other: &str| Home::choose(own.clone(), Some(other.to_owned()), &["store"]);
+        assert_eq!(choose("/volume"), Home { path: "/volume".to_owned(), passed_over: None });
+        std::fs::create_dir_all(directory.path().join("store/commitlog")).unwrap();
+        assert_eq!(choose("/volume"), Home { path: own.clone(), passed_over: Some("/volume".to_owned()) });
+        assert_eq!(choose(&format!("{own}/")), Home { path: own.clone(), passed_over: None });
+    }
+}

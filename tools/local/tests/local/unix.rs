@@ -1,0 +1,99 @@
+//! Servers under `nohup`, with an output that fails, and with the command lines and variables of RocketMQ's containers.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_mqlocal");
+
+/// A server under `nohup`, on a free port.
+fn command(role: &str, home: &Path) -> Command {
+    let mut command = Command::new("nohup");
+    command.args([PROGRAM, role, "--set=bindAddress=127.0.0.1", "--set=listenPort=0"]);
+    command.args(["--set=mappedFileSizeCommitLog=8388608", "--set=grpcServerPort=0"]);
+    command.env_clear().env("HOME", home).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+struct Server(Child);
+
+impl Server {
+    fn start(command: &mut Command) -> Self {
+        let mut server = Self(command.spawn().unwrap());
+        let mut lines = BufReader::new(server.0.stdout.take().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains("boot success")), "{command:?}");
+        server
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    }
+
+    /// Stops it in order, and returns its log.
+    fn stop(mut self) -> String {
+        self.signal(Signal::TERM);
+        let mut log = String::new();
+        if let Some(mut stderr) = self.0.stderr.take() {
+            stderr.read_to_string(&mut log).unwrap();
+        }
+        assert!(self.0.wait().unwrap().success(), "{log}");
+        log
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_hangup_does_not_reach_a_server_under_nohup() {
+    let home = tempfile::tempdir().unwrap();
+    for role in ["namesrv", "broker"] {
+        let server = Server::start(&mut command(role, home.path()));
+        server.signal(Signal::HUP);
+        let log = server.stop();
+        assert!(log.contains("SIGTERM received; shutting down") && !log.contains("SIGHUP"), "{log}");
+    }
+}
+
+#[test]
+fn a_server_starts_and_stops_in_order_with_a_full_log_disk_or_a_closed_pipe() {
+    let home = tempfile::tempdir().unwrap();
+    for role in ["namesrv", "broker"] {
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        let closed = std::io::pipe().unwrap().1;
+        for output in [Stdio::from(full), closed.into()] {
+            Server::start(command(role, home.path()).stderr(output)).stop();
+        }
+    }
+}
+
+#[test]
+fn a_new_store_follows_user_home_an_existing_one_stays_and_the_log_names_it() {
+    let [home, volume] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let option = format!("-Xmx1g -Duser.home={}", volume.path().display());
+    for (options, used, is_warned) in
+        [(&*option, &volume, false), ("", &home, false), (&*option, &home, true)]
+    {
+        let log = Server::start(command("broker", home.path()).env("JAVA_OPT_EXT", options)).stop();
+        let store = used.path().join("store");
+        assert!(store.exists() && log.contains(&format!("storePathRootDir={}", store.display())), "{log}");
+        assert_eq!(log.contains("RocketMQ would use"), is_warned, "{log}");
+    }
+}
+
+#[test]
+fn every_server_refuses_a_configuration_file_without_its_option() {
+    for name in ["mqbroker", "mqnamesrv", "mqproxy", "mqconsole"] {
+        let output = Command::new(PROGRAM).arg0(name).args(["server.conf", "-p"]).output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && said.contains("c server.conf"), "{name}: {said}");
+    }
+}
