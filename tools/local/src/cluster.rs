@@ -55,15 +55,15 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts all servers; they are not ready yet. To be called from the main thread, see [`crate::process`].
-    pub(crate) fn start(layout: Layout) -> anyhow::Result<Self> {
+    pub(crate) fn start(layout: Layout, broker_settings: &[(String, String)]) -> anyhow::Result<Self> {
         // The servers that are started here find the same keys for TLS in the environment.
         let tls = daemon::tls::client_of_environment()?;
         let client = Client::start(ClientConfig { tls, ..ClientConfig::new(&layout.namesrv.address) })?;
         let admin = Admin::new(&client);
-        let namesrv = process::start(&layout.namesrv, Role::Namesrv)?;
-        let brokers = layout.brokers.iter().map(|node| process::start(node, Role::Broker));
+        let namesrv = process::start(&layout.namesrv, Role::Namesrv, &[])?;
+        let brokers = layout.brokers.iter().map(|node| process::start(node, Role::Broker, broker_settings));
         let brokers = brokers.collect::<Result<Vec<_>, _>>()?;
-        let console = process::start(&layout.console, Role::Console)?;
+        let console = process::start(&layout.console, Role::Console, &[])?;
         // Each connection to a group's address takes two descriptors.
         daemon::raise_open_files();
         let balancers = Tasks::new();

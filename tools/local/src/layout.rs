@@ -1,7 +1,7 @@
 //! What a local cluster consists of: nodes, ports, directories, and the files that configure them.
 //!
 //! The usual ports are taken when they are free, so that examples from anywhere work unchanged; otherwise free ones, so that two clusters
-//! can run side by side. A group keeps its first ports, because its replicas know each other by them. Always true: one `mqlocal` at a time
+//! can run side by side. Replicas keep their first ports, because they know each other by them. Always true: one `mqlocal` at a time
 //! works in a directory, whose lock it holds.
 
 use std::fs::File;
@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use launcher::Settings;
+
+use crate::config_file::ConfigFile;
 
 /// The port where RocketMQ's clients look for a name server.
 const NAMESRV_PORT: u16 = 9876;
@@ -118,6 +120,8 @@ pub(crate) struct Layout {
     /// The gRPC endpoint of each broker process.
     pub(crate) endpoints: Vec<String>,
     pub(crate) console: Node,
+    /// What the user must know about substitute ports and edited files.
+    pub(crate) notes: Vec<String>,
     /// Held as long as the cluster runs.
     _lock: File,
 }
@@ -145,20 +149,20 @@ impl Layout {
         std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         let directory = directory.canonicalize()?;
         let lock = lock(&directory)?;
-        let mut ports = Ports { choice, free: launcher::Ports::checked_by(is_free) };
-        let namesrv = write_namesrv(&directory, &mut ports)?;
+        let mut setup = Setup { choice, notes: Vec::new(), free: launcher::Ports::checked_by(is_free) };
+        let namesrv = write_namesrv(&directory, &mut setup)?;
         let mut brokers: Vec<Node> = Vec::new();
-        let grpc_ports = grpc_ports(&directory, shape, &mut ports)?;
+        let grpc_ports = grpc_ports(&directory, shape, &mut setup)?;
         let mut addresses = Vec::new();
         for (nth, broker) in GROUPS.iter().take(groups).enumerate() {
             let file = group_file(nth);
             let mut places = Vec::new();
             for (name, usual) in shape.nodes().iter().zip(BROKER_PORTS) {
                 let usual = usual + NEXT_GROUP * u16::try_from(nth)?;
-                places.push((*name, broker_port(&directory, name, &file, usual, shape, &mut ports)?));
+                places.push((*name, broker_port(&directory, name, &file, usual, shape, &mut setup)?));
             }
             let group = (shape == Shape::Group)
-                .then(|| group_address(&directory, nth, &places, &mut ports))
+                .then(|| group_address(&directory, nth, &places, &mut setup))
                 .transpose()?;
             for (at, (name, port)) in places.iter().enumerate() {
                 let store = store(&directory, name, &file);
@@ -166,12 +170,10 @@ impl Layout {
                 settings.set("grpcServerPort", grpc_ports[at]);
                 if let Some(group) = &group {
                     settings.set("raftGroupAddress", &group.address);
-                }
-                if groups > 1 {
-                    settings.set("preferredLeaderIds", format!("n{nth}"));
+                    settings.set("preferredLeaderIds", if groups > 1 { shape.nodes()[nth] } else { "" });
                 }
                 let path = directory.join(name).join(&file);
-                settings.write(&path)?;
+                setup.notes.extend(ConfigFile::read(&path)?.update(&settings)?);
                 match brokers.get_mut(at) {
                     Some(node) => node.further.push(path),
                     None => brokers.push(node(&directory, name, *port)),
@@ -179,9 +181,19 @@ impl Layout {
             }
             addresses.extend(group);
         }
-        let console = write_console(&directory, &mut ports, &namesrv)?;
+        let console = write_console(&directory, &mut setup, &namesrv)?;
         let endpoints = grpc_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        Ok(Self { shape, directory, namesrv, brokers, groups: addresses, endpoints, console, _lock: lock })
+        Ok(Self {
+            shape,
+            directory,
+            namesrv,
+            brokers,
+            groups: addresses,
+            endpoints,
+            console,
+            notes: setup.notes,
+            _lock: lock,
+        })
     }
 }
 
@@ -194,26 +206,26 @@ fn lock(directory: &Path) -> anyhow::Result<File> {
     }
 }
 
-fn write_namesrv(directory: &Path, ports: &mut Ports) -> anyhow::Result<Node> {
-    let port = ports.take(earlier_port(directory, "namesrv", CONFIG), NAMESRV_PORT, &[])?;
-    let node = node(directory, "namesrv", port);
-    Settings::name_server(port, &directory.join("namesrv"))
-        .set("bindAddress", Ipv4Addr::LOCALHOST)
-        .write(&node.config)?;
-    Ok(node)
+fn write_namesrv(directory: &Path, setup: &mut Setup) -> anyhow::Result<Node> {
+    let file = ConfigFile::read(&directory.join("namesrv").join(CONFIG))?;
+    let port = setup.port("the name server", &file, "listenPort", NAMESRV_PORT, &[])?;
+    let mut settings = Settings::name_server(port, &directory.join("namesrv"));
+    setup.notes.extend(file.update(settings.set("bindAddress", Ipv4Addr::LOCALHOST))?);
+    Ok(node(directory, "namesrv", port))
 }
 
-fn write_console(directory: &Path, ports: &mut Ports, namesrv: &Node) -> anyhow::Result<Node> {
-    let port = ports.take(earlier_port(directory, "console", CONFIG), CONSOLE_PORT, &[])?;
-    let node = node(directory, "console", port);
-    Settings::default().set("listenPort", port).set("namesrvAddr", &namesrv.address).write(&node.config)?;
-    Ok(node)
+fn write_console(directory: &Path, setup: &mut Setup, namesrv: &Node) -> anyhow::Result<Node> {
+    let file = ConfigFile::read(&directory.join("console").join(CONFIG))?;
+    let port = setup.port("the console", &file, "listenPort", CONSOLE_PORT, &[])?;
+    let mut settings = Settings::default();
+    setup.notes.extend(file.update(settings.set("listenPort", port).set("namesrvAddr", &namesrv.address))?);
+    Ok(node(directory, "console", port))
 }
 
-fn grpc_ports(directory: &Path, shape: Shape, ports: &mut Ports) -> anyhow::Result<Vec<u16>> {
+fn grpc_ports(directory: &Path, shape: Shape, setup: &mut Setup) -> anyhow::Result<Vec<u16>> {
     let take = |(name, usual): (&&str, u16)| {
-        let earlier = configured_port(&directory.join(name).join(CONFIG), "grpcServerPort=");
-        ports.take(earlier, usual, &[])
+        let file = ConfigFile::read(&directory.join(name).join(CONFIG))?;
+        setup.port(&format!("the gRPC endpoint of {name}"), &file, "grpcServerPort", usual, &[])
     };
     shape.nodes().iter().zip(GRPC_PORTS).map(take).collect()
 }
@@ -224,19 +236,26 @@ fn broker_port(
     file: &str,
     usual: u16,
     shape: Shape,
-    ports: &mut Ports,
+    setup: &mut Setup,
 ) -> anyhow::Result<u16> {
-    let earlier = earlier_port(directory, name, file);
-    let port = ports.take(earlier, usual, &BROKER_NEIGHBOURS)?;
     let is_bound = shape == Shape::Group && store(directory, name, file).exists();
-    if let Some(earlier) = earlier.filter(|earlier| is_bound && *earlier != port) {
+    let file = ConfigFile::read(&directory.join(name).join(file))?;
+    let Some(earlier) = file.port("listenPort").filter(|_| is_bound) else {
+        return setup.port(name, &file, "listenPort", usual, &BROKER_NEIGHBOURS);
+    };
+    if setup.free.take([earlier], &BROKER_NEIGHBOURS)? != earlier {
         bail!(
             "{name} of the group in {} is known by port {earlier} and those beside it, and they are taken; \
              free them or use a different --dir",
             directory.display()
         );
     }
-    Ok(port)
+    if setup.choice == Choice::Usual && earlier != usual {
+        setup.notes.push(format!(
+            "warning: {name} keeps port {earlier} instead of {usual}: its group knows it by that port"
+        ));
+    }
+    Ok(earlier)
 }
 
 /// The name of the file that configures a node's replica of this group.
@@ -248,11 +267,11 @@ fn group_address(
     directory: &Path,
     nth: usize,
     places: &[(&str, u16)],
-    ports: &mut Ports,
+    setup: &mut Setup,
 ) -> anyhow::Result<GroupAddress> {
     let file = directory.join(Shape::Group.nodes()[0]).join(group_file(nth));
-    let earlier = configured_port(&file, "raftGroupAddress=127.0.0.1:");
-    let port = ports.take(earlier, GROUP_PORT + NEXT_GROUP * u16::try_from(nth)?, &[FAST_DISTANCE])?;
+    let (file, usual) = (ConfigFile::read(&file)?, GROUP_PORT + NEXT_GROUP * u16::try_from(nth)?);
+    let port = setup.port(GROUPS[nth], &file, "raftGroupAddress", usual, &[FAST_DISTANCE])?;
     let address = |port: u16| format!("127.0.0.1:{port}");
     Ok(GroupAddress {
         name: GROUPS[nth],
@@ -303,27 +322,35 @@ fn store(directory: &Path, name: &str, file: &str) -> PathBuf {
     if file == CONFIG { own.join("store") } else { own.join(file).with_extension("store") }
 }
 
-/// The port of an earlier run in this directory.
-fn earlier_port(directory: &Path, name: &str, file: &str) -> Option<u16> {
-    configured_port(&directory.join(name).join(file), "listenPort=")
-}
-
-fn configured_port(file: &Path, prefix: &str) -> Option<u16> {
-    let text = std::fs::read_to_string(file).ok()?;
-    text.lines().find_map(|line| line.strip_prefix(prefix))?.trim().parse().ok()
-}
-
+/// The ports and the notes of a layout that is being written.
 #[derive(Debug)]
-struct Ports {
+struct Setup {
     choice: Choice,
     free: launcher::Ports,
+    notes: Vec<String>,
 }
 
-impl Ports {
-    /// The port of an earlier run, else the usual one, else another, whichever is free with its neighbours.
-    fn take(&mut self, earlier: Option<u16>, usual: u16, neighbours: &[i16]) -> anyhow::Result<u16> {
-        let usual = (self.choice == Choice::Usual).then_some(usual);
-        Ok(self.free.take(earlier.into_iter().chain(usual), neighbours)?)
+impl Setup {
+    /// The port that the user wrote into the file, else the usual one, else that of an earlier run, else another, whichever is
+    /// free with its neighbours.
+    fn port(
+        &mut self,
+        server: &str,
+        file: &ConfigFile,
+        key: &str,
+        usual: u16,
+        neighbours: &[i16],
+    ) -> anyhow::Result<u16> {
+        let (earlier, usual) = (file.port(key), (self.choice == Choice::Usual).then_some(usual));
+        let wanted = earlier.filter(|_| file.is_edited(key)).or(usual);
+        let port = self.free.take([wanted, usual, earlier].into_iter().flatten(), neighbours)?;
+        if let Some(wanted) = wanted.filter(|wanted| *wanted != port) {
+            let beside = if neighbours.is_empty() { "" } else { " or one beside it" };
+            self.notes.push(format!(
+                "warning: port {wanted}{beside} is in use; {server} listens on {port} instead"
+            ));
+        }
+        Ok(port)
     }
 }
 
@@ -387,21 +414,21 @@ mod tests {
             assert_eq!(layout.endpoints, ["127.0.0.1:8081", "127.0.0.1:8082", "127.0.0.1:8083"]);
             for (node, port) in layout.brokers.iter().zip(GRPC_PORTS) {
                 for file in [&node.config, &node.further[0]] {
-                    assert_eq!(configured_port(file, "grpcServerPort="), Some(port));
+                    assert_eq!(ConfigFile::read(file).unwrap().port("grpcServerPort"), Some(port));
                 }
             }
         }
     }
 
     #[test]
-    fn a_second_run_takes_the_ports_of_the_first() {
+    fn a_second_run_on_free_ports_takes_the_ports_of_the_first() {
         let directory = tempfile::tempdir().unwrap();
         let write =
             |choice| Layout::write_where(directory.path(), Shape::Single, 1, choice, |_| true).unwrap();
         let first = write(Choice::Free);
         let (namesrv, broker) = (first.namesrv.address.clone(), first.brokers[0].address.clone());
         drop(first);
-        let again = write(Choice::Usual);
+        let again = write(Choice::Free);
         assert_eq!((&again.namesrv.address, &again.brokers[0].address), (&namesrv, &broker));
     }
 
@@ -436,5 +463,36 @@ mod tests {
         let message =
             Layout::write(directory.path(), Shape::Single, 1, Choice::Free).unwrap_err().to_string();
         assert!(message.starts_with("another mqlocal is running in"), "{message}");
+    }
+
+    #[test]
+    fn a_substitute_port_is_announced_and_lasts_only_while_the_usual_one_is_taken() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |is_free: fn(u16) -> bool| {
+            Layout::write_where(directory.path(), Shape::Group, 1, Choice::Usual, is_free).unwrap()
+        };
+        let first = write(|port| ![NAMESRV_PORT, CONSOLE_PORT, GROUP_PORT, 8081, 10911].contains(&port));
+        assert!(first.notes.len() == 5 && first.notes[0].contains("9876 is in use"), "{:?}", first.notes);
+        std::fs::create_dir_all(store(&first.directory, "n0", CONFIG)).unwrap();
+        let replica = first.brokers[0].address.clone();
+        drop(first);
+        let again = write(|_| true);
+        let addresses =
+            [&again.namesrv.address, &again.console.address, &again.groups[0].address, &again.endpoints[0]];
+        assert_eq!(addresses, ["127.0.0.1:9876", "127.0.0.1:8088", "127.0.0.1:10901", "127.0.0.1:8081"]);
+        assert_eq!(again.brokers[0].address, replica);
+        assert!(again.notes.len() == 1 && again.notes[0].contains("instead of 10911"), "{:?}", again.notes);
+    }
+
+    #[test]
+    fn a_port_that_the_user_wrote_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let write =
+            || Layout::write_where(directory.path(), Shape::Single, 1, Choice::Usual, |_| true).unwrap();
+        let file = write().console.config;
+        std::fs::write(file, "listenPort=9000\n").unwrap();
+        for _ in 0..2 {
+            assert_eq!(write().console.address, "127.0.0.1:9000");
+        }
     }
 }

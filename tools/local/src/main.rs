@@ -7,6 +7,7 @@
 
 mod balancer;
 mod cluster;
+mod config_file;
 mod demo;
 mod figures;
 mod layout;
@@ -19,13 +20,13 @@ mod welcome;
 mod words;
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
 use daemon::Shutdown;
+use daemon::output::say_error;
 
 use crate::cluster::Cluster;
 use crate::demo::Plan;
@@ -53,6 +54,9 @@ struct Arguments {
     /// Use arbitrary free ports instead of 9876, 10901, 10911, 10921, 10931 and 8088.
     #[arg(long)]
     free_ports: bool,
+    /// Override a setting of every broker for this run, such as autoCreateTopicEnable=false; can be repeated.
+    #[arg(long = "set", value_name = "key=value", value_parser = broker_setting)]
+    settings: Vec<(String, String)>,
     /// Send and consume messages while killing the leader, print the results, and exit with status 0 if no
     /// acknowledged message was lost.
     #[arg(long)]
@@ -85,10 +89,25 @@ fn main() -> ExitCode {
     match run(&Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "mqlocal: {error:#}");
+            say_error(&format!("mqlocal: {error:#}"));
             ExitCode::FAILURE
         }
     }
+}
+
+/// Parses one value of `--set`. A broker would warn of an unknown key only in its own log.
+fn broker_setting(text: &str) -> Result<(String, String), String> {
+    let (key, value) = daemon::command::setting(text)?;
+    if config_file::LAYOUT_KEYS.contains(&key.as_str()) {
+        return Err(format!("mqlocal manages {key}; use --dir or --free-ports, or start mqbroker yourself"));
+    }
+    // The brokers judge the value, together with their other settings.
+    if let Ok((_, bound)) = broker::Config::parse(&daemon::Properties::from_iter([(&key, &value)]))
+        && !bound.unknown.is_empty()
+    {
+        return Err(format!("unknown broker setting {key}{}", daemon::suggestion::hint(&key, bound.known)));
+    }
+    Ok((key, value))
 }
 
 /// Runs one of the servers.
@@ -105,14 +124,16 @@ fn serve(role: Role, arguments: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    daemon::output::detach().context("starting threads")?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     // The future given to `block_on` stays on this thread, the main one, to which the servers are tied.
     runtime.context("starting threads")?.block_on(async {
         let (screen, shutdown) = (Screen::new(), Shutdown::on_signals()?);
         let shape = if arguments.single { Shape::Single } else { Shape::Group };
         let choice = if arguments.free_ports { Choice::Free } else { Choice::Usual };
-        let mut cluster =
-            Cluster::start(Layout::write(&arguments.dir, shape, arguments.groups.into(), choice)?)?;
+        let layout = Layout::write(&arguments.dir, shape, arguments.groups.into(), choice)?;
+        layout.notes.iter().for_each(|note| say_error(note));
+        let mut cluster = Cluster::start(layout, &arguments.settings)?;
         let outcome = attend(&mut cluster, &screen, arguments, &shutdown).await;
         let stopped = cluster.stop(&screen).await;
         outcome.and(stopped)
@@ -131,10 +152,13 @@ async fn attend(
         () = shutdown.requested() => return Ok(()),
     };
     let what = match cluster.layout.shape {
-        Shape::Single => "a name server and one master (ASYNC_FLUSH)",
-        Shape::Group => "a name server and three replicas of one group (SYNC_FLUSH)",
+        Shape::Single => "a name server and one master",
+        Shape::Group => "a name server and three replicas of one group",
     };
-    screen.say(&format!("Trireme: {what}, ready after {:.2} s", ready.as_secs_f64()));
+    let mut settings = daemon::config::read_file(&cluster.layout.brokers[0].config)?;
+    arguments.settings.iter().for_each(|(key, value)| settings.insert(key, value));
+    let flush = settings.get("flushDiskType").unwrap_or_default();
+    screen.say(&format!("Trireme: {what} ({flush}), ready after {:.2} s", ready.as_secs_f64()));
     if cfg!(debug_assertions) {
         screen.say("This is a debug build. For full performance, use: cargo run --release");
     }

@@ -53,8 +53,8 @@ pub(crate) fn follow_parent() -> Result<(), ExitCode> {
     if tied && getppid() == Pid::from_raw(parent) { Ok(()) } else { Err(ExitCode::FAILURE) }
 }
 
-/// Starts a server; its output goes to its log file, from the beginning.
-pub(crate) fn start(node: &Node, role: Role) -> anyhow::Result<Process> {
+/// Starts a server with `settings` over those of its files; its output goes to its log file, from the beginning.
+pub(crate) fn start(node: &Node, role: Role, settings: &[(String, String)]) -> anyhow::Result<Process> {
     File::create(&node.log).with_context(|| format!("creating {}", node.log.display()))?;
     let files = std::iter::once(&node.config).chain(&node.further);
     let mut command = Command::new(std::env::current_exe()?);
@@ -63,6 +63,7 @@ pub(crate) fn start(node: &Node, role: Role) -> anyhow::Result<Process> {
         .arg0("mqlocal")
         .arg(role.word())
         .args(files.flat_map(|file| [OsStr::new("-c"), file.as_os_str()]))
+        .args(settings.iter().map(|(key, value)| format!("--set={key}={value}")))
         .env(PARENT_VARIABLE, std::process::id().to_string())
         // Ctrl-C at the terminal must reach only `mqlocal`, which stops the servers in order.
         .process_group(0);

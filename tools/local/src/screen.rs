@@ -2,7 +2,7 @@
 //!
 //! Without a terminal nothing changes in place, and callers print their figures as lines.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
@@ -24,12 +24,9 @@ impl Screen {
         self.is_terminal
     }
 
-    /// Prints a line that stays. A closed output is no reason to stop.
+    /// Prints a line that stays. A closed or stalled output is no reason to stop.
     pub(crate) fn say(&self, text: &str) {
-        self.bars.suspend(|| {
-            let mut out = std::io::stdout().lock();
-            let _ = writeln!(out, "{text}").and_then(|()| out.flush());
-        });
+        self.bars.suspend(|| daemon::output::say(text));
     }
 
     /// A line that changes in place. Hidden where there is no terminal.

@@ -127,3 +127,17 @@ fn a_broker_that_cannot_start_is_reported_with_its_own_words() {
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("broker-a exited unexpectedly") && said.contains("\n  | mqbroker: "), "{said}");
 }
+
+#[test]
+fn settings_reach_the_brokers_and_mistakes_are_named() {
+    let directory = tempfile::tempdir().unwrap();
+    for (setting, expected) in [
+        ("flushDiskType=SOON", "mqbroker: 1 wrong configuration value: flushDiskType=SOON"),
+        ("fileReservedTme=1", "did you mean fileReservedTime?"),
+        ("listenPort=1", "mqlocal manages listenPort"),
+    ] {
+        let output =
+            mqlocal(directory.path(), &["--demo", "--messages", "1", "--set", setting]).output().unwrap();
+        assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
+    }
+}

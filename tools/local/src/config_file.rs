@@ -1,0 +1,154 @@
+//! A configuration file that `mqlocal` generates at each start, and that the user or `mqadmin` may have edited since.
+//!
+//! A copy of the generated settings beside the file tells edits apart. Always true: an edit is kept unless the layout depends on
+//! its key, and the user reads of it either way.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use daemon::Properties;
+use launcher::Settings;
+
+/// The keys by which the servers find each other and their stores.
+pub(crate) const LAYOUT_KEYS: [&str; 14] = [
+    "brokerClusterName",
+    "brokerIP1",
+    "brokerIP2",
+    "brokerId",
+    "brokerName",
+    "dLegerGroup",
+    "dLegerPeers",
+    "dLegerSelfId",
+    "enableDLegerCommitLog",
+    "grpcServerPort",
+    "listenPort",
+    "namesrvAddr",
+    "raftGroupAddress",
+    "storePathRootDir",
+];
+
+/// A file as it was found; empty if there is none.
+#[derive(Debug)]
+pub(crate) struct ConfigFile {
+    path: PathBuf,
+    bytes: Vec<u8>,
+    found: Properties,
+    /// Empty in a directory of a release before 0.5.0.
+    generated: Properties,
+}
+
+impl ConfigFile {
+    pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
+        let read = |path: &Path| -> anyhow::Result<_> {
+            let bytes = match std::fs::read(path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+                bytes => bytes?,
+            };
+            Ok((Properties::parse_bytes(&bytes)?, bytes))
+        };
+        let read = |path: &Path| read(path).with_context(|| format!("reading {}", path.display()));
+        let ((found, bytes), (generated, _)) = (read(path)?, read(&copy_of(path))?);
+        Ok(Self { path: path.to_owned(), bytes, found, generated })
+    }
+
+    /// The port that a key names, alone or in an address.
+    pub(crate) fn port(&self, key: &str) -> Option<u16> {
+        self.found.get(key)?.rsplit(':').next()?.trim().parse().ok()
+    }
+
+    /// Whether the value is known to differ from the generated one.
+    pub(crate) fn is_edited(&self, key: &str) -> bool {
+        !self.generated.is_empty() && self.found.get(key) != self.generated.get(key)
+    }
+
+    /// Brings the file up to date with `settings`. Returns what the user must know about the edits.
+    pub(crate) fn update(self, settings: &Settings) -> anyhow::Result<Vec<String>> {
+        let wanted = Properties::parse(&settings.to_string())?;
+        let (mut changes, mut generated) = (wanted.clone(), wanted.clone());
+        let (mut kept, mut notes, file) = (Vec::new(), Vec::new(), self.path.display());
+        for (key, value) in self.found.iter().filter(|(key, value)| self.generated.get(key) != Some(value)) {
+            match wanted.get(key) {
+                // A port that the user chose must look edited at the next start too.
+                Some(new) if new == value.trim() => {
+                    generated.insert(key, self.generated.get(key).unwrap_or(new))
+                }
+                Some(new) if LAYOUT_KEYS.contains(&key) => {
+                    notes.push(format!(
+                        "warning: {file}: replaced {key}={value} with {new}; mqlocal manages this setting"
+                    ));
+                }
+                _ => {
+                    changes.remove(key);
+                    kept.push(key);
+                }
+            }
+        }
+        for (key, value) in wanted.iter().filter(|(key, _)| self.found.get(key).is_none()) {
+            if !self.bytes.is_empty() && self.is_edited(key) {
+                notes.push(format!(
+                    "warning: {file}: restored {key}={value}; change its value instead of removing it"
+                ));
+            }
+        }
+        if !kept.is_empty() {
+            notes.push(format!("{file}: keeping the edited settings {}", kept.join(", ")));
+        }
+        let edited = Properties::edit_bytes(&self.bytes, &changes)?;
+        if edited != self.bytes {
+            replace(&self.path, &edited)?;
+        }
+        replace(&copy_of(&self.path), generated.to_text().as_bytes())?;
+        Ok(notes)
+    }
+}
+
+fn copy_of(path: &Path) -> PathBuf {
+    path.with_extension("generated")
+}
+
+/// Writes a file whole, so that a full disk costs no edit.
+fn replace(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    let write = || {
+        let new = path.with_extension("new");
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        std::fs::write(&new, bytes)?;
+        std::fs::rename(&new, path)
+    };
+    write().with_context(|| format!("writing {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn update(path: &Path, settings: &str) -> String {
+        ConfigFile::read(path).unwrap().update(&Settings::parse(settings)).unwrap().join("\n")
+    }
+
+    #[test]
+    fn edits_are_kept_or_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("n0/node.conf");
+        assert_eq!(update(&path, "a=0\nb=0\nc=0\nbrokerName=w"), "");
+        assert_eq!(update(&path, "a=1\nb=1\nc=1\nbrokerName=x"), "");
+        std::fs::write(&path, "# mine\na=mine\nb=1\nbrokerName=y\nd=mine\n").unwrap();
+        let notes = update(&path, "a=2\nb=2\nc=2\nbrokerName=x");
+        assert!(notes.contains("replaced brokerName=y with x") && notes.contains("restored c=2"), "{notes}");
+        let again = update(&path, "a=2\nb=2\nc=2\nbrokerName=x");
+        assert_eq!(again, format!("{}: keeping the edited settings a, d", path.display()));
+        assert_eq!(
+            std::fs::read_to_string(&path).unwrap(),
+            "# mine\na=mine\nb=2\nbrokerName=x\nd=mine\nc=2\n"
+        );
+    }
+
+    #[test]
+    fn edits_of_an_earlier_release_s_file_are_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("node.conf");
+        std::fs::write(&path, "a=mine\nb=1\n").unwrap();
+        assert!(update(&path, "a=1\nb=1").ends_with("keeping the edited settings a"));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "a=mine\nb=1\n");
+    }
+}
