@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use disk::Disk;
+use disk::{Disk, MemDisk, OpenHow};
 use protocol::body::{Body, RaftStatusBody};
 use protocol::header::RaftTransferLeaderRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::group_version::{HOLD, finalize};
+use crate::simulated::copy;
 use crate::support::until_asked;
 use crate::trio::{Trio, stored};
 
@@ -95,6 +96,51 @@ async fn a_majority_that_is_short_of_space_deletes_early_on_all_replicas_as_far_
         assert_eq!(deleted(&trio), [1; 3]);
         trio.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_fills_suddenly_loses_no_unexpired_message_before_other_stores_have_checked_it() {
+    let (trio, interval) = (filled(&[]).await, Duration::from_secs(10));
+    sleep(2 * interval).await;
+    let began = Instant::now();
+    (0..3).for_each(|number| fill_disk(&trio, number, 87));
+    while deleted(&trio) == [0; 3] {
+        assert!(began.elapsed() < 3 * interval, "the oldest segment is deleted early");
+        sleep(Duration::from_millis(100)).await;
+    }
+    assert!(began.elapsed() > interval, "{:?}", began.elapsed());
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_replicas_serve_after_a_torn_write_in_a_log_that_has_been_through_retention() {
+    let keys = [("fileReservedTime", "0"), ("flushDiskType", "SYNC_FLUSH"), ("raftSpareSegmentsMax", "10")];
+    let mut trio = filled(&keys).await;
+    sleep(CHECKS).await;
+    for _ in 0..10 {
+        trio.client(0).send("TopicA", 1, &"x".repeat(1_000_000), "").await;
+    }
+    trio.client(0).send("TopicA", 2, "acknowledged", "").await;
+    sleep(CHECKS).await;
+    let (end, disks) = (status(&trio, 0).await.last_position as u64, [MemDisk::new(), MemDisk::new()]);
+    (0..2).for_each(|number| copy(trio.disk(number), &disks[number], &trio.root(number)));
+    // Of the next entry, these copies get only the beginning, and only at the leader.
+    trio.client(0).send("TopicA", 2, &"y".repeat(20_000), "").await;
+    let file = |disk: &MemDisk| disk.open(&segment(&trio, 0, end / SEGMENT), OpenHow::Write).unwrap();
+    let torn = file(trio.disk(0)).read_bytes(end % SEGMENT, 8_192).unwrap();
+    file(&disks[0]).write_at(end % SEGMENT, &torn).unwrap();
+    for number in [2, 1, 0] {
+        trio.stop_one(number).await;
+    }
+    for number in [1, 0] {
+        trio.disk(number).remove_dir_all(&trio.root(number)).unwrap();
+        copy(&disks[number], trio.disk(number), &trio.root(number));
+        tokio::time::timeout(CHECKS, trio.start_again(number)).await.expect("it waits for no third replica");
+    }
+    let client = trio.client(trio.leader().await);
+    client.send("TopicA", 2, "new", "").await;
+    assert_eq!(client.pull("G", "TopicA", 2, 0).await.bodies(), ["acknowledged", "new"]);
+    trio.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

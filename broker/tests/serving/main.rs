@@ -45,7 +45,6 @@ mod send_limits;
 mod sends;
 mod simulated;
 mod slave_tables;
-mod spare_segments;
 mod standbys;
 mod static_topics;
 mod store_owner;

@@ -34,8 +34,7 @@ daemon::settings! {
         /// Upper bound of the election timeout, in milliseconds. Also the leader's lease: a leader that has lost its
         /// majority stops serving after this time, and no other replica is elected earlier.
         election_max: Millis = Millis(300), "raftElectionTimeoutMax" in 20..=600_000;
-        /// Maximum number of expired segment files that a replica keeps, to reuse them for new segments. Syncs are cheaper
-        /// in such files. 0 deletes every expired file; use it on a copy-on-write file system.
+        /// Has no effect: a replica deletes every expired segment file.
         spare_segments_max: usize = 10, "raftSpareSegmentsMax" in 0..=100_000;
         /// Highest group version that this replica accepts, to keep a rollback to an earlier release possible; 0 means
         /// no limit.

@@ -169,10 +169,6 @@ pub trait DiskFile: Send + Sync + Debug {
     fn release(&self, _bytes: u64) -> io::Result<Released> {
         Ok(Released::All)
     }
-    /// Whether all bytes may be overwritten: no reader holds any, and the file has no second name. The caller reads no more of it.
-    fn is_reusable(&self) -> bool {
-        false
-    }
 }
 
 /// What [`DiskFile::release`] has given back.

@@ -18,7 +18,7 @@ pub(crate) fn map(file: &File, len: usize, maps: &Arc<()>) -> io::Result<Bytes> 
     // client. Slices of that tail exist in one place, the queue of bytes for another replica, from where the kernel copies them
     // to a socket; the replica's checksum refuses bytes that were mixed. A repair (`Segments::repair`) replaces the file by a
     // copy. Without room for one, it changes the bytes that the disk has changed before, and that fail a reader's checksum. A
-    // file is made shorter or reused only while it has no map.
+    // file is made shorter only while it has no map.
     let map = unsafe { MmapOptions::new().len(len).map(file)? };
     Ok(Bytes::from_owner(Map { map, _counted: maps.clone() }))
 }

@@ -121,11 +121,6 @@ impl DiskFile for MemFile {
         self.alive(|inner| Ok(inner.inodes[self.inode].seen.len() as u64))
     }
 
-    /// Readers hold copies.
-    fn is_reusable(&self) -> bool {
-        true
-    }
-
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.alive(|inner| {
             inner.change()?;

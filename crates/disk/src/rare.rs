@@ -47,8 +47,6 @@ branches! {
     OnlineRepair,
     /// A follower truncates entries that conflict with the leader's.
     LogTruncation,
-    /// A new segment gets the file of an expired one, with its old bytes.
-    SegmentReused,
     /// A replica that lacks entries takes part in an election, so the queues leave a gap.
     VoteWithoutEntries,
 }

@@ -367,10 +367,6 @@ impl DiskFile for RealFile {
         self.file.set_len(left)?;
         Ok(if left == 0 { Released::All } else { Released::Part })
     }
-
-    fn is_reusable(&self) -> bool {
-        self.unmap() && self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 1)
-    }
 }
 
 /// `fallocate`, which a signal can interrupt when there is much to reserve.

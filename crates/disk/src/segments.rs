@@ -7,7 +7,6 @@
 
 mod prefill;
 mod prepend;
-mod recycle;
 mod release;
 mod rewrite;
 mod salvage;
@@ -25,7 +24,6 @@ use parking_lot::{Mutex, RwLock};
 use crate::disk::{DirectoryEntry, Disk, DiskFile, OpenHow, Space};
 use crate::error::DiskError;
 pub use prepend::StagedSegment;
-use recycle::Spares;
 use release::Dropped;
 use rewrite::{WrittenMeanwhile, remove_unfinished};
 use salvage::Repairs;
@@ -72,7 +70,6 @@ pub struct Segments {
     repairs: Mutex<Repairs>,
     /// Absent unless the room of dropped segments is released in steps.
     dropped: Mutex<Option<Dropped>>,
-    spares: Mutex<Spares>,
 }
 
 #[derive(Debug)]
@@ -87,8 +84,6 @@ struct Kept {
 struct Segment {
     path: PathBuf,
     file: OnceLock<Arc<dyn DiskFile>>,
-    /// From this byte on, a reused file still has the bytes of its former segment; `u64::MAX` in any other file.
-    old_from: AtomicU64,
 }
 
 impl Segments {
@@ -117,7 +112,6 @@ impl Segments {
         assert!(segment_bytes > 0, "a segment has at least one byte");
         disk.create_dir_all(&directory).map_err(|error| DiskError::io("create", &directory, error))?;
         let mut entries = disk.list(&directory).map_err(|error| DiskError::io("list", &directory, error))?;
-        let spares = Spares::beside(&*disk, &directory);
         remove_unfinished(&*disk, &directory, &mut entries)?;
         for entry in entries.iter().filter(|entry| entry.bytes != segment_bytes) {
             crate::check_link(&*disk, &directory.join(&entry.name))?;
@@ -161,7 +155,6 @@ impl Segments {
             unreadable: AtomicU64::new(u64::MAX),
             repairs: Mutex::default(),
             dropped: Mutex::default(),
-            spares: Mutex::new(spares),
         })
     }
 
@@ -239,10 +232,11 @@ impl Segments {
                 self.segment_at(position).ok_or_else(|| self.out_of_range(position, len))?
             }
         };
-        if position.is_multiple_of(self.segment_bytes) {
-            self.finish_before(position, copying.as_ref())?;
+        if let Some(meanwhile) = &*copying {
+            meanwhile.note(position, len);
         }
-        self.write_into(&segment, position, slices, copying.as_ref())
+        let written = segment.file(&*self.disk)?.write_vectored_at(position % self.segment_bytes, slices);
+        written.map_err(|error| DiskError::io("write", &segment.path, error))
     }
 
     /// Shares `len` bytes inside one segment, without a copy on a real disk.
@@ -317,7 +311,6 @@ impl Segments {
     pub fn clear(&self) -> Result<(), DiskError> {
         // Another thread may create the first segment of an empty log meanwhile, and the log then begins there.
         let _naming = self.naming.lock();
-        self.remove_spares();
         self.truncate_held(self.start())
     }
 
@@ -352,15 +345,9 @@ impl Segments {
         if !is_empty && start != end {
             return Err(self.out_of_range(start, 0));
         }
-        let (segment, filled) = match self.reuse_spare(start) {
-            Some(segment) => (segment, Ok(())),
-            None => {
-                self.check_room()?;
-                let segment = Segment::named(&self.directory, start);
-                let filled = segment.fill(&*self.disk, self.segment_bytes);
-                (segment, filled)
-            }
-        };
+        self.check_room()?;
+        let segment = Segment::named(&self.directory, start);
+        let filled = segment.fill(&*self.disk, self.segment_bytes);
         // A new segment's name lives in its directory: without this sync a crash can lose the whole file, although its bytes
         // were synced and acknowledged.
         if let Err(error) = filled.and_then(|()| self.sync_directory()) {
@@ -418,11 +405,7 @@ impl Segments {
 
 impl Segment {
     fn named(directory: &Path, start: u64) -> Self {
-        Self::at(directory.join(format!("{start:0NAME_DIGITS$}")))
-    }
-
-    fn at(path: PathBuf) -> Self {
-        Self { path, file: OnceLock::new(), old_from: AtomicU64::new(u64::MAX) }
+        Self { path: directory.join(format!("{start:0NAME_DIGITS$}")), file: OnceLock::new() }
     }
 
     fn file(&self, disk: &dyn Disk) -> Result<&Arc<dyn DiskFile>, DiskError> {

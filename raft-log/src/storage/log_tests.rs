@@ -224,59 +224,23 @@ fn a_power_cut_at_any_change_keeps_what_was_durable_and_the_log_goes_on() {
     }
 }
 
-/// A log whose next segments get files that are full of its own first entries. Its entries have one size, so that an old header lies
-/// wherever a new one is expected.
-fn with_spare_files(disk: &MemDisk) -> (Log, u64) {
-    let log = open_sized(Runtime::system(), disk, 12 * 1024, FlushMode::Sync, Box::new(|_| {})).unwrap();
-    log.segments().keep_spares(3);
-    let mut next = 0;
-    while log.end() < 3 * 12 * 1024 {
-        append_equal(&log, next..next + 1).unwrap();
-        next += 1;
-    }
-    log.purge(id(1, next - 2)).unwrap();
-    log.save_purged().unwrap();
-    assert_eq!(log.segments().drop_before(3 * 12 * 1024).unwrap().len(), 3);
-    (log, next)
-}
-
-fn append_equal(log: &Log, indexes: Range<u64>) -> Result<(), LogError> {
-    let entries = indexes.map(|index| NewEntry { id: id(1, index), content: records(index as u8, 900) });
-    log.append(entries, &mut Nothing, |_| {})?;
-    log.flush().map(|_| ())
-}
-
 #[test]
-fn a_power_cut_never_makes_old_bytes_of_a_reused_file_part_of_the_log() {
-    for seed in 0..8 {
-        for step in 0.. {
-            let disk = MemDisk::new();
-            let (log, first) = with_spare_files(&disk);
-            disk.power_off_after(step);
-            let failed =
-                (first..first + 35).step_by(5).find(|from| append_equal(&log, *from..from + 5).is_err());
-            drop(log);
-            let Some(durable) = failed else {
-                assert_eq!(
-                    disk.list(Path::new("/commitlog.spare")).unwrap().len(),
-                    1,
-                    "two files were reused"
-                );
-                break;
-            };
-            disk.crash_with(seed);
-            let reopen =
-                || open_sized(Runtime::system(), &disk, 12 * 1024, FlushMode::Sync, Box::new(|_| {}));
-            let log = reopen().unwrap_or_else(|error| panic!("seed {seed} step {step}: {error}"));
-            let end = log.last().unwrap().index + 1;
-            assert!((durable..=durable + 5).contains(&end), "seed {seed} step {step}: {end}, not {durable}");
-            append_equal(&log, end..end + 20).unwrap();
-            drop(log);
-            disk.crash();
-            let expected: Vec<_> = (first - 1..end + 20).map(|index| id(1, index)).collect();
-            assert_eq!(ids(&reopen().unwrap()), expected, "seed {seed} step {step}");
-        }
-    }
+fn a_log_with_the_reused_files_of_an_earlier_release_opens_without_their_old_bytes() {
+    let disk = MemDisk::new();
+    let log = open(&disk).unwrap();
+    append(&log, 1, 0..20).unwrap();
+    let (end, old) = (log.end(), log.segments().read(0, SEGMENT_BYTES as usize).unwrap());
+    let left = (SEGMENT_BYTES - end % SEGMENT_BYTES) as usize;
+    log.segments().write_at(end, &[IoSlice::new(&old[..left])]).unwrap();
+    log.segments().write_at(end + left as u64, &[IoSlice::new(&old)]).unwrap();
+    drop(log);
+    let spares = Path::new("/commitlog.spare");
+    disk.create_dir_all(spares).unwrap();
+    disk::replace_file(&disk, &spares.join(format!("{:020}", 0)), &old).unwrap();
+    let log = open(&disk).unwrap();
+    assert_eq!((ids(&log).len(), log.segments().end()), (20, end + left as u64));
+    assert_eq!(log.segments().read(end, left).unwrap(), vec![0; left]);
+    assert!(!disk.exists(spares));
 }
 
 #[test]

@@ -112,7 +112,7 @@ impl Pieces {
     }
 
     /// The first sound entry that begins between two positions. An entry names its position under its checksum, so the old
-    /// content of a reused file has none.
+    /// content of a file that release 0.4.0 has reused has none.
     pub(crate) fn find_entry(&self, from: u64, to: u64) -> Result<Option<EntryHeader>, LogError> {
         let magic = ENTRY_HEADER_MAGIC.to_be_bytes();
         let (mut at, to) = (from.max(self.segments.start()), to.min(self.segments.end()));

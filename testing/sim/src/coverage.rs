@@ -67,7 +67,6 @@ fn words_for(branch: Rare) -> &'static [&'static str] {
         (Rare::OfflineRepair, &["group", "flippedbit"]),
         (Rare::OnlineRepair, &["group", "unreadable"]),
         (Rare::LogTruncation, &["group", "leaderalone"]),
-        (Rare::SegmentReused, &["leftbehind"]),
         (Rare::VoteWithoutEntries, &["damagedend"]),
     ];
     WORDS.iter().find(|(of, _)| *of == branch).map_or(&[], |(_, words)| words)

@@ -247,7 +247,6 @@ impl BrokerLog for RaftReplica {
             let is_released = self.reserve.release_if_short();
             self.finish_before_stop().await;
             let stopped = self.log.stop(STOP_WITHIN).await;
-            self.segments.keep_spares(0);
             // Not earlier: the store writes its last checkpoint only if no entry was applied after this save.
             if let Err(error) = self.applier.save_whole() {
                 tracing::warn!(%error, "failed to save the tables; they can be rebuilt from the log");

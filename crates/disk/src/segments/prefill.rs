@@ -5,11 +5,11 @@
 //! segment meanwhile need not know of them.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 use super::Segments;
-use super::recycle::BLOCK_BYTES;
 
+/// The block of common file systems.
+const BLOCK_BYTES: u64 = 4096;
 /// The append that enters a stretch of this size fills the rest of it.
 const STRETCH_BYTES: u64 = 256 * 1024;
 /// Larger appends would save few changes of metadata, and the disk would write everything twice when it is busiest.
@@ -23,8 +23,7 @@ impl Segments {
             return;
         }
         let Some(segment) = self.segment_at(appended.end) else { return };
-        let is_reused = segment.old_from.load(Ordering::Relaxed) != u64::MAX;
-        let Some(file) = segment.file.get().filter(|_| !is_reused) else { return };
+        let Some(file) = segment.file.get() else { return };
         let end = (at + 1).next_multiple_of(STRETCH_BYTES).min(self.segment_bytes);
         // One large write would get a large page of the cache, and each sync would write all of it.
         // The log needs none of these writes: a full or failing disk is reported by the next append or sync.
@@ -73,16 +72,6 @@ mod tests {
             }
             assert_eq!(open(&disk).end(), 2 * SEGMENT_BYTES);
         }
-    }
-
-    #[test]
-    fn a_reused_file_is_not_prefilled() {
-        let disk = MemDisk::new();
-        let segments = open(&disk);
-        assert!(fill_segment(&disk, &segments, 1_000) + fill_segment(&disk, &segments, 1_000) > 0);
-        segments.keep_spares(1);
-        segments.drop_before(SEGMENT_BYTES).unwrap();
-        assert_eq!(fill_segment(&disk, &segments, 1_000), 0);
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl Segments {
     /// for readers that hold them.
     pub fn drop_before(&self, position: u64) -> Result<Vec<u64>, DiskError> {
         let _naming = self.naming.lock();
-        let (mut starts, mut open, mut spares) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut starts, mut open) = (Vec::new(), Vec::new());
         let places = self
             .dropped
             .lock()
@@ -46,10 +46,6 @@ impl Segments {
         while let Some((start, first)) = self.take_first_before(position) {
             self.is_readable_again(start);
             starts.push(start);
-            if let Some(spare) = self.rename_to_spare(start, &first, spares.len()) {
-                spares.push(spare);
-                continue;
-            }
             let will_wait = open.len() < places && first.file(&*self.disk).is_ok();
             self.disk.remove(&first.path).map_err(|error| DiskError::io("remove", &first.path, error))?;
             open.extend(will_wait.then_some(first));
@@ -59,17 +55,11 @@ impl Segments {
         }
         // Before this sync a power cut could bring a name back, and its file must then be whole.
         self.sync_directory()?;
-        self.release_later(open);
-        self.add_spares(spares);
-        Ok(starts)
-    }
-
-    /// Has the worker release open segments that have lost their names.
-    pub(super) fn release_later(&self, segments: impl IntoIterator<Item = Arc<Segment>>) {
         if let Some(dropped) = &mut *self.dropped.lock() {
-            dropped.waiting.extend(segments);
+            dropped.waiting.extend(open);
             dropped.wake.wake();
         }
+        Ok(starts)
     }
 
     /// Starts the worker `name`. While it runs, segments that are dropped give their room back in small steps.
@@ -78,9 +68,8 @@ impl Segments {
         runtime.spawn(name, &work.wake.clone(), work)
     }
 
-    /// Gives the room of all dropped segments and spare files back at once, for a disk that needs it.
+    /// Gives the room of all dropped segments back at once, for a disk that needs it.
     pub fn release_now(&self) {
-        self.remove_spares();
         // The files are closed under the lock, so that no other caller returns before the room is there.
         if let Some(dropped) = &mut *self.dropped.lock() {
             dropped.waiting.clear();

@@ -165,8 +165,7 @@ impl Segments {
         {
             let mut kept = self.kept.write();
             let index = (start - kept.start) / self.segment_bytes;
-            let old_from = AtomicU64::new(segment.old_from.load(Ordering::Relaxed));
-            let repaired = Segment { path: segment.path.clone(), file: OnceLock::from(copy), old_from };
+            let repaired = Segment { path: segment.path.clone(), file: OnceLock::from(copy) };
             kept.files[index as usize] = Arc::new(repaired);
         }
         self.is_readable_again(start);

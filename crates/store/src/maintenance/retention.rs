@@ -6,8 +6,6 @@ use std::time::{Duration, Instant};
 
 use crate::config::ConfigFault;
 
-/// Spare files go this far below the limits: another store on the same disk would otherwise lose messages for them.
-const MARGIN_PERCENT: u8 = 10;
 /// A shortage continues for so many checks after a refusal of messages: the dip that it causes ends with it.
 const REMEMBERED_CHECKS: u32 = 4;
 
@@ -80,11 +78,6 @@ impl RetentionConfig {
         used_ratio * 100.0 > f64::from(self.limit_percent())
     }
 
-    /// Whether deleted files may be kept for reuse on a disk that is so full.
-    pub(super) fn keeps_spares(&self, used_ratio: f64) -> bool {
-        used_ratio * 100.0 + f64::from(MARGIN_PERCENT) <= f64::from(self.limit_percent())
-    }
-
     /// Whether a disk that is so full takes messages.
     pub(crate) fn is_writable(&self, used_ratio: f64) -> bool {
         used_ratio * 100.0 <= f64::from(self.used_percent_refused)
@@ -93,7 +86,7 @@ impl RetentionConfig {
 
 /// Since when the disk has been short of space.
 ///
-/// Other stores on the disk delete their expired segments and spare files at their next check. Until then this one deletes nothing that
+/// Other stores on the disk delete their expired segments at their next check. Until then this one deletes nothing that
 /// has not expired.
 #[derive(Debug)]
 pub(crate) struct Shortage {
@@ -229,15 +222,6 @@ mod tests {
         };
         let decision = decide(&RetentionConfig::default(), view);
         (decision.delete_before, decision.writable)
-    }
-
-    #[test]
-    fn spare_files_go_long_before_any_store_on_the_disk_deletes_early_or_refuses() {
-        let keeps_spares = |used_ratio, used_percent_refused| {
-            RetentionConfig { used_percent_refused, ..RetentionConfig::default() }.keeps_spares(used_ratio)
-        };
-        assert!(keeps_spares(0.74, 90) && !keeps_spares(0.76, 90));
-        assert!(keeps_spares(0.49, 60) && !keeps_spares(0.51, 60));
     }
 
     /// Each check has its time in ms since the start, the used part of the disk, and whether the shortage has lasted.

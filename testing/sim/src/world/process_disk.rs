@@ -185,10 +185,6 @@ impl DiskFile for ProcessFile {
         self.file.len()
     }
 
-    fn is_reusable(&self) -> bool {
-        self.file.is_reusable()
-    }
-
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.access.change(|| self.file.set_len(len))
     }

@@ -116,10 +116,6 @@ impl DiskFile for ScratchFile {
         self.0.len()
     }
 
-    fn is_reusable(&self) -> bool {
-        self.0.is_reusable()
-    }
-
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
     }

@@ -10,7 +10,7 @@ use store::DiskPressure;
 
 use super::backfill::Backfill;
 use super::decision::{Report, Reports};
-use super::deletion::{delete, keep_spares};
+use super::deletion::delete;
 use crate::raft::log_start::LogStart;
 use crate::raft::questions::{Question, Reply};
 use crate::raft::replica::RaftReplica;
@@ -52,7 +52,6 @@ pub(in crate::raft) async fn keep_checking(replica: Arc<RaftReplica>) {
 
 async fn check(replica: &RaftReplica, backfill: &mut Backfill) -> Result<(), OperationError> {
     let pressure = pressure(replica).await?;
-    keep_spares(replica, pressure.keeps_spares, false).await;
     let reports = collect(replica).await?;
     note_shortage(replica, reports.is_short_alone());
     // A leader that is incomplete may fail to record the start, and must fetch all the same.
@@ -75,7 +74,6 @@ async fn check(replica: &RaftReplica, backfill: &mut Backfill) -> Result<(), Ope
 /// Deletes expired segments at any hour, for an operator. Returns the number of segments that were deleted here.
 pub(in crate::raft) async fn delete_on_request(replica: &RaftReplica) -> Result<usize, OperationError> {
     let before = replica.segments.start();
-    keep_spares(replica, pressure(replica).await?.keeps_spares, true).await;
     let leader = replica.log.status().borrow().leader.filter(|leader| *leader != replica.number);
     let reply = match leader {
         Some(leader) => replica.ask(leader, Question::DeleteExpired, DECIDED_WITHIN).await,

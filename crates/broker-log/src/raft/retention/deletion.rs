@@ -11,18 +11,6 @@ use crate::{OperationError, ReplicaError};
 /// The reserve has space for so many copies of the tables: the saved tables, the snapshot, and their growth since the last snapshot.
 const RESERVED_SNAPSHOTS: u64 = 3;
 
-/// Sets how many deleted files are kept for reuse.
-pub(super) async fn keep_spares(replica: &RaftReplica, is_wanted: bool, asked: bool) {
-    let spares_max = match replica.config.get().raft.spare_segments_max {
-        _ if !is_wanted => 0,
-        // An operator who asks for a deletion wants the space. The next segment would take that of one file anyway.
-        max if asked => max.min(1),
-        max => max,
-    };
-    let segments = Arc::clone(&replica.segments);
-    replica.runtime.blocking(move || segments.keep_spares(spares_max)).await;
-}
-
 /// Returns the number of deleted segments.
 pub(super) async fn delete(replica: &RaftReplica) -> Result<usize, OperationError> {
     let _deleting = replica.deleting.lock().await;

@@ -17,8 +17,6 @@ pub struct DiskPressure {
     pub is_due: bool,
     /// Whether it is so full that messages are deleted early or refused.
     pub is_short: bool,
-    /// Whether expired files may be kept for reuse.
-    pub keeps_spares: bool,
     /// Everything before this position has to go, expired or not, for the disk to have room again; 0 if nothing.
     pub needed_before: u64,
     /// One check deletes expired segments up to this position at most.
@@ -43,7 +41,6 @@ impl Maintenance {
             is_hour: config.delete_when.contains(&state.hooks.runtime.clock().hour()),
             is_due: is_forced || is_above(config.used_percent_max),
             is_short: config.is_short(used_ratio),
-            keeps_spares: config.keeps_spares(used_ratio),
             needed_before: if is_forced && is_lasting { needed_before.min(pass_end) } else { 0 },
             // Another store on a full disk would delete unexpired segments before the next check.
             pass_end: if is_forced { u64::MAX } else { pass_end },
