@@ -10,7 +10,7 @@ use crate::support::{send_request, until_asked};
 use crate::trio::{Trio, host};
 
 pub const HOLD: &str = "raftGroupVersionMax";
-pub const LATEST: i64 = 5;
+pub const LATEST: i64 = 6;
 
 pub async fn version(trio: &Trio, number: usize) -> i64 {
     let answer = trio.client(number).call(RemotingCommand::request(RequestCode::RaftStatus)).await;
@@ -79,7 +79,7 @@ async fn a_replica_that_does_not_read_the_version_of_its_group_neither_starts_no
     trio.stop_one(2).await;
     trio.set(HOLD, "1");
     let error = trio.try_start_from(2, &trio.properties(2)).await.err().expect("refused").to_string();
-    assert!(error.contains("the group has version 5 already"), "{error}");
+    assert!(error.contains("the group has version 6 already"), "{error}");
     let leader = trio.client(trio.leader().await);
     let remove = RaftRemoveReplicaRequestHeader { node: "n2".into() };
     assert_eq!(leader.ask(RequestCode::RaftRemoveReplica, &remove).await.code, 0);
@@ -87,7 +87,7 @@ async fn a_replica_that_does_not_read_the_version_of_its_group_neither_starts_no
     trio.start_again(2).await;
     let add = RaftAddReplicaRequestHeader { node: "n2".into(), address: format!("{}:40911", host(2)).into() };
     let said = leader.ask(RequestCode::RaftAddReplica, &add).await.remark.unwrap_or_default();
-    assert!(said.contains("n2 reads group versions up to 1, not 5"), "{said}");
+    assert!(said.contains("n2 reads group versions up to 1, not 6"), "{said}");
     assert_eq!(version(&trio, 2).await, 1, "it has got no entry");
     trio.stop().await;
 }

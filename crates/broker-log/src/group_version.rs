@@ -22,8 +22,10 @@ impl GroupVersion {
     pub const V4: Self = Self(4);
     /// The start of the log.
     pub const V5: Self = Self(5);
+    /// Popped messages move forward in the log, and are redelivered from their copies.
+    pub const V6: Self = Self(6);
     /// The latest version that this release reads.
-    pub const LATEST: Self = Self::V5;
+    pub const LATEST: Self = Self::V6;
 
     /// Refuses a feature that needs a later version than this one, in words that tell the operator what to do.
     pub fn require(self, needed: Self, feature: &'static str) -> Result<(), LogError> {
