@@ -55,6 +55,13 @@ struct Mover {
     is_reported: bool,
 }
 
+/// The segments that one move clears.
+struct Clearing {
+    before: u64,
+    /// Whether that frees space only if their popped messages stop waiting.
+    is_crowded: bool,
+}
+
 /// Why waiting messages stay where they are.
 #[derive(Debug, thiserror::Error)]
 enum Stays {
@@ -62,7 +69,9 @@ enum Stays {
     NotWorthIt,
     #[error("the disk has no space for their copies")]
     NoRoom,
-    #[error("a POP consumer has yet to get the first one again")]
+    #[error(
+        "a POP consumer has yet to get the first one again, and it moves only when the disk is short of space"
+    )]
     Popped,
     #[error("failed to move them: {0}")]
     Failed(#[from] BrokerError),
@@ -109,14 +118,14 @@ impl Mover {
     }
 
     async fn clear(&mut self, held: HeldBack) -> Result<(), Stays> {
-        let MoverParts { writer, delays, timers, transactions, .. } = &*self.parts;
+        let MoverParts { writer, delays, timers, transactions, pop, .. } = &*self.parts;
         let store = &writer.store;
         let is_stuck = !store.admits(Admission::Delivery);
         self.stuck_at = is_stuck.then(|| self.stuck_at.unwrap_or_else(|| store.commit_log_max()));
         let snapshot = timers.snapshot().await.map_err(BrokerError::from)?.map(|(_, snapshot)| snapshot);
         let (parts, stuck_at) = (Arc::clone(&self.parts), self.stuck_at);
         let choose = move || parts.choose(held, snapshot, stuck_at);
-        let Some(before) = writer.runtime.blocking(choose).await? else {
+        let Some(Clearing { before, is_crowded }) = writer.runtime.blocking(choose).await? else {
             if writer.log.has_peers() {
                 // The floors of the followers hold retention back. They rise with the timers' note.
                 timers.move_before(held.before);
@@ -128,10 +137,18 @@ impl Mover {
         delays.move_before(before);
         timers.move_before(before);
         transactions.move_before(before).await?;
+        if held.is_short {
+            pop.move_before(before, is_crowded).await?;
+        }
         let deadline = writer.runtime.now() + MOVED_WITHIN;
         while writer.log.is_leader() && writer.runtime.now() < deadline {
-            let store = Arc::clone(store);
-            if writer.runtime.blocking(move || store.waiting_from()).await >= before {
+            let parts = Arc::clone(&self.parts);
+            let is_over = move || {
+                let store = &parts.writer.store;
+                // A message that has failed meanwhile needs the next move.
+                store.waiting_from() >= before.min(parts.pop.waiting_from(store.queue_positions()))
+            };
+            if writer.runtime.blocking(is_over).await {
                 break;
             }
             sleep(MOVED_YET).await;
@@ -141,13 +158,13 @@ impl Mover {
 }
 
 impl MoverParts {
-    /// The position before which waiting messages move; `None` if they hold nothing back any more. Reads the disk.
+    /// Which waiting messages move; `None` if they hold nothing back any more. Reads the disk.
     fn choose(
         &self,
         held: HeldBack,
         snapshot: Option<timer::Snapshot>,
         stuck_at: Option<u64>,
-    ) -> Result<Option<u64>, Stays> {
+    ) -> Result<Option<Clearing>, Stays> {
         let store = &self.writer.store;
         let (queues, segment_bytes) = (store.queue_positions(), store.segment_bytes());
         let floor = store.waiting_from().max(store.commit_log_min());
@@ -156,14 +173,16 @@ impl MoverParts {
             return Ok(None);
         }
         let start = queues.segment_start(floor);
-        let reach = queues.segment_start(held.reach.min(store.applied()).min(self.pop.waiting_from(queues)));
+        // Popped messages wait for a day at most, which a disk with free space can afford.
+        let popped = if held.is_short { u64::MAX } else { self.pop.waiting_from(queues) };
+        let reach = queues.segment_start(held.reach.min(store.applied()).min(popped));
         if reach <= start {
             return Err(Stays::Popped);
         }
         let wanted = (before - start).max((reach - start) / PART_OF_REACH).min(reach - start) / segment_bytes;
         let figures = store.figures().map_err(BrokerError::from)?;
         let timers = WaitingTimers::of(snapshot);
-        let plan_until = |until: u64| {
+        let plan_until = |until: u64, with_popped: bool| {
             let mut waiting = vec![0; ((until - start) / segment_bytes) as usize];
             let mut count = |position: u64, bytes: u32| {
                 let segment = position.saturating_sub(start) / segment_bytes;
@@ -174,6 +193,9 @@ impl MoverParts {
                 .each_before(store, until, &mut |position, bytes| count(position, bytes.saturating_mul(2)))?;
             timers.each_before(store, &self.timers, until, &mut count)?;
             self.transactions.each_before(until, &mut count)?;
+            if with_popped {
+                self.pop.each_before(store, until, &mut count)?;
+            }
             Ok::<_, BrokerError>(plan(Survey {
                 waiting: &waiting,
                 segment_bytes,
@@ -183,12 +205,17 @@ impl MoverParts {
             }))
         };
         let near = start + wanted * segment_bytes;
-        let planned = match plan_until(near)? {
-            Plan::NotWorthIt if near < reach => plan_until(reach)?,
+        let planned = match plan_until(near, held.is_short)? {
+            Plan::NotWorthIt if near < reach => plan_until(reach, held.is_short)?,
             planned => planned,
         };
         match planned {
-            Plan::Clear(segments) => Ok(Some(start + segments as u64 * segment_bytes)),
+            Plan::Clear(segments) => {
+                Ok(Some(Clearing { before: start + segments as u64 * segment_bytes, is_crowded: false }))
+            }
+            Plan::NotWorthIt if held.is_short && matches!(plan_until(reach, false)?, Plan::Clear(_)) => {
+                Ok(Some(Clearing { before: start + segment_bytes, is_crowded: true }))
+            }
             Plan::NotWorthIt => Err(Stays::NotWorthIt),
             Plan::NoRoom => Err(Stays::NoRoom),
         }

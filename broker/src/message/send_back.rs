@@ -12,7 +12,7 @@ use protocol::message::{MessageFields, MessageView};
 use protocol::properties::{self as names, Properties};
 use protocol::{RequestCode, perm, sys_flag, topic};
 use runtime::Pool;
-use store::{PutStatus, StoreError};
+use store::{Admission, PutStatus, StoreError};
 
 use super::light_queues::RESERVED;
 use super::stored_message::MessageWriter;
@@ -83,11 +83,16 @@ impl SendBack {
         if !target.is_writable() {
             return Err(BrokerError::BrokerNotWritable { topic: target.name().to_owned() });
         }
-        Back { service: self, header, original: &original, is_dead }.store(&target).await
+        Back { service: self, header, original: &original, is_dead }.store(&target, Admission::Send).await
     }
 
     /// Copies a message that used up its attempts to the dead letter queue of its group.
-    pub(crate) async fn to_dead_letter_queue(&self, group: &Group, record: &[u8]) -> Result<(), BrokerError> {
+    pub(crate) async fn to_dead_letter_queue(
+        &self,
+        group: &Group,
+        record: &[u8],
+        admission: Admission,
+    ) -> Result<(), BrokerError> {
         let original = MessageView::parse(record)?;
         let header = ConsumerSendMsgBackRequestHeader {
             group: group.config.group_name.as_str().into(),
@@ -95,7 +100,9 @@ impl SendBack {
             ..ConsumerSendMsgBackRequestHeader::default()
         };
         let target = self.topics.get_or_create(target_topic(&header, group, true)?).await?;
-        Back { service: self, header: &header, original: &original, is_dead: true }.store(&target).await
+        Back { service: self, header: &header, original: &original, is_dead: true }
+            .store(&target, admission)
+            .await
     }
 }
 
@@ -125,7 +132,7 @@ struct Back<'a> {
 }
 
 impl Back<'_> {
-    async fn store(&self, target: &Topic) -> Result<(), BrokerError> {
+    async fn store(&self, target: &Topic, admission: Admission) -> Result<(), BrokerError> {
         let (writer, original) = (&self.service.writer, self.original);
         let queue = original.queue_offset.checked_rem(u64::from(target.write_queues())).unwrap_or(0) as u32;
         let level = if self.is_dead { None } else { writer.delay_levels.clamp(self.asked_level()) };
@@ -135,7 +142,7 @@ impl Back<'_> {
             reconsume_times: original.reconsume_times.saturating_add(1),
             ..writer.copy_of(original, &properties, stored_topic, stored_queue)
         };
-        let put = outcome_of(|done| writer.append_message(&message, false, done)).await?;
+        let put = outcome_of(|done| writer.append_as(admission, &message, false, done)).await?;
         if put.status != PutStatus::Ok {
             // Anything but a full success is an error: the consumer then sends the message itself.
             return Err(StoreError::Unconfirmed.into());

@@ -107,7 +107,7 @@ impl DeliveryOwner for Popper {
         let queue = self.parts.table.find(group, topic, id.queue);
         let open = queue.and_then(|queue| queue.lock().consumption.open(id.offset, id.popped_ms));
         let Some(last) = open else { return Ok(None) };
-        Ok(Some((self.parts.store.message_in_queue(topic, id.queue, id.offset)?, last.attempts())))
+        Ok(Some((self.message(topic, id.queue, id.offset)?, last.attempts())))
     }
 }
 
@@ -128,7 +128,9 @@ impl Popper {
             // The first offset of a light queue may have to be read from the disk.
             None => 0..self.parts.store.max_offset(topic, queue),
         };
-        let is_kept = offset >= 0 && kept.contains(&unsigned(offset));
+        let at = unsigned(offset);
+        let is_kept =
+            offset >= 0 && at < kept.end && (at >= kept.start || at >= self.first_copied(topic, queue)?);
         if is_kept { Ok(()) } else { Err(BrokerError::PopOffsetUnknown { offset }) }
     }
 

@@ -9,6 +9,7 @@ use protocol::header::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
 };
 use protocol::{RemotingCommand, RequestCode, light, own_fields};
+use store::Admission;
 use tokio::sync::oneshot;
 
 use super::claimed::delivered_again;
@@ -119,7 +120,8 @@ pub(crate) async fn store_dead_letter(
     record: &[u8],
     attempts: u32,
 ) -> Result<(), BrokerError> {
-    dead_letters.to_dead_letter_queue(group, &delivered_again(record, attempts.saturating_sub(1))).await
+    let record = delivered_again(record, attempts.saturating_sub(1));
+    dead_letters.to_dead_letter_queue(group, &record, Admission::Send).await
 }
 
 /// Passes an answer on, and waits for its effect.

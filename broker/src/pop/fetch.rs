@@ -29,6 +29,8 @@ struct QueueFetch<'a> {
     queue: &'a Arc<PopQueue>,
     /// The offset of the first message that the log still has.
     min: u64,
+    /// The same with the copies of messages that have moved forward.
+    kept_from: u64,
     /// The offset of the next message.
     end: u64,
     now_ms: i64,
@@ -77,8 +79,17 @@ impl Popper {
             };
             let store = &self.parts.store;
             let (min, end) = (store.min_offset(pop.topic.name(), id), store.max_offset(pop.topic.name(), id));
-            let asked =
-                QueueFetch { pop, queue: &queue, min, end, now_ms, room, bytes_max: bytes_max - found.bytes };
+            let kept_from = min.min(found.unless_remote(self.first_copied(pop.topic.name(), id))?);
+            let asked = QueueFetch {
+                pop,
+                queue: &queue,
+                min,
+                kept_from,
+                end,
+                now_ms,
+                room,
+                bytes_max: bytes_max - found.bytes,
+            };
             let taken = if pop.is_ordered {
                 self.take_in_order(&asked, &mut found)
             } else {
@@ -89,13 +100,22 @@ impl Popper {
         Ok(found)
     }
 
+    /// The offset of a queue's first message that has a copy; `u64::MAX` without any.
+    pub(super) fn first_copied(&self, topic: &str, queue: u32) -> Result<u64, BrokerError> {
+        let queues = self.parts.store.queue_positions();
+        let first =
+            self.parts.table.copies.look(queues, topic, queue, |copies| copies.keys().next().copied())?;
+        Ok(first.unwrap_or(u64::MAX))
+    }
+
     /// Takes messages for an ordinary group: redeliveries, and new ones.
     fn take(self: &Arc<Self>, asked: &QueueFetch<'_>, found: &mut Found) -> Result<(), BrokerError> {
         let QueueFetch { queue, now_ms, end, .. } = *asked;
         let claim = {
             let Some(mut state) = self.lock_to_take(asked, found) else { return Ok(()) };
             let deliveries = state.consumption.ordinary();
-            deliveries.done_before(asked.min);
+            deliveries.done_before(asked.kept_from);
+            deliveries.advance(asked.min);
             found.rest += deliveries.available(now_ms, end);
             deliveries.claim(now_ms, end, asked.room)
         };
@@ -137,7 +157,10 @@ impl Popper {
                 return Ok(());
             }
             let from = fifo.first_open().max(asked.min);
-            let tried_out = fifo.open().filter(|(_, last)| last.attempts() > retries_max);
+            // These have moved before the group began to consume in order.
+            let moved = asked.kept_from..asked.min;
+            let tried_out =
+                fifo.open().filter(|(offset, last)| last.attempts() > retries_max || moved.contains(offset));
             let tried_out: Vec<(u64, Delivery)> = tried_out.collect();
             if from >= end {
                 return Ok(());
@@ -207,7 +230,10 @@ impl Popper {
             state.filter = wanted.is_small().then(|| Arc::clone(wanted));
         }
         self.parts.table.agree(queue, &mut state);
-        Some(state)
+        let next = state.consumption.handed_out().max(asked.min);
+        state.pause =
+            state.pause.filter(|pause| next < pause.before_offset && self.parts.runtime.now() < pause.until);
+        state.pause.is_none().then_some(state)
     }
 
     /// Reads messages for redelivery until they have at least `bytes_max`, and returns their bytes. The next pop gets the others.

@@ -1,7 +1,11 @@
-//! The popped messages that retention has to keep. POP redelivers a message from where it is stored, so these cannot move.
+//! The popped messages that retention has to keep, and where they lie in the log: themselves, or as copies.
 
-use progress::{Delivery, Persisted, QueueName};
-use store::QueuePositions;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use progress::{Consumption, Delivery, Persisted, QueueName};
+use protocol::topic::POP_COPIES;
+use store::{QueuePositions, StoreError};
 
 use super::table::PopTable;
 use crate::request::unsigned;
@@ -12,53 +16,116 @@ const FETCHED_WITHIN_MS: i64 = 60_000;
 /// No invisible time keeps the log for longer after a delivery.
 const KEPT_MAX_MS: i64 = 24 * 60 * 60 * 1_000;
 
-impl PopTable {
-    /// The position of the first message that waits for a redelivery, by the log's state.
-    pub(super) fn waiting_from(&self, queues: &dyn QueuePositions, now_ms: i64) -> u64 {
-        let of_queue = |(name, kept): (&QueueName, &Persisted)| {
-            let committed = self.offsets.get(&name.group, &name.topic, name.queue).map_or(0, unsigned);
-            Redelivered::of(name, kept, committed, now_ms)
-        };
-        // The queues may be read from the disk, so the table is released first.
-        let all: Vec<_> = self.kept.lock().0.iter().filter_map(of_queue).collect();
-        all.iter().map(|queue| queue.needed_from(queues)).min().unwrap_or(u64::MAX)
-    }
+/// A message that waits for its redelivery to one group.
+#[derive(Debug)]
+pub(super) struct Retry {
+    pub(super) name: Arc<QueueName>,
+    pub(super) is_ordered: bool,
+    pub(super) offset: u64,
+    pub(super) last: Delivery,
+    /// The offset of its copy, if it has moved.
+    pub(super) copy: Option<u64>,
+    pub(super) position: u64,
 }
 
-/// The offsets in one queue of a group that decide about the floor.
-#[derive(Debug)]
-struct Redelivered {
-    name: QueueName,
-    /// The first message that will be delivered again unless it is acknowledged.
-    open: u64,
-    /// The first one that a consumer has returned, or has got more than once.
-    retried: Option<u64>,
-    /// The first one that was never delivered.
+/// The messages of one queue that will be delivered to a group again unless they are acknowledged.
+struct OpenQueue {
+    is_ordered: bool,
+    open: Vec<(u64, Delivery)>,
+    /// The first message that was never delivered.
     next: u64,
 }
 
-impl Redelivered {
-    /// `None` if no message from the consumer offset on waits.
-    fn of(name: &QueueName, kept: &Persisted, committed: u64, now_ms: i64) -> Option<Self> {
-        let waits = |(offset, last): &(u64, Delivery)| {
-            let until_ms = last.visible_ms.min(last.popped_ms.saturating_add(KEPT_MAX_MS));
-            *offset >= committed && now_ms < until_ms.saturating_add(FETCHED_WITHIN_MS)
-        };
-        let mut waiting = kept.open().filter(waits).peekable();
-        let open = waiting.peek()?.0;
-        let retried = waiting.find(|(_, last)| last.is_back || last.count > 1).map(|(offset, _)| offset);
-        Some(Self { name: name.clone(), open, retried, next: kept.delivered_to() })
+/// Whether a consumer has returned the message, or has got it more than once.
+pub(super) fn has_failed(last: &Delivery) -> bool {
+    last.is_back || last.count > 1
+}
+
+impl PopTable {
+    /// The position of the first message that waits for a redelivery; 0 if the log cannot be read now.
+    pub(super) fn waiting_from(&self, queues: &dyn QueuePositions, now_ms: i64) -> u64 {
+        let firsts = self.retries_before(queues, u64::MAX, 1, now_ms);
+        firsts.map_or(0, |firsts| firsts.iter().map(|retry| retry.position).min().unwrap_or(u64::MAX))
     }
 
-    /// From where the log has to be kept. A first delivery counts only when the group has left its segment: otherwise a slow group
-    /// at the start of the log would hold all of its backlog, whatever `cleanFileForciblyEnable` says.
-    fn needed_from(&self, queues: &dyn QueuePositions) -> u64 {
-        let position = |offset| queues.needed_from(&self.name.topic, self.name.queue, offset);
-        let open = position(self.open);
-        if open < queues.segment_start(position(self.next)) {
-            open
-        } else {
-            self.retried.map_or(u64::MAX, position)
+    /// The retries before a position of the log: of each queue the first `count_max` that have moved, and as many that have not.
+    pub(super) fn retries_before(
+        &self,
+        queues: &dyn QueuePositions,
+        before: u64,
+        count_max: usize,
+        now_ms: i64,
+    ) -> Result<Vec<Retry>, StoreError> {
+        let mut retries = Vec::new();
+        for (name, OpenQueue { is_ordered, mut open, next }) in self.open_queues(now_ms) {
+            let (min, name) = (queues.offsets(&name.topic, name.queue).start, Arc::new(name));
+            let of_original = |offset| queues.needed_from(&name.topic, name.queue, offset);
+            let of_copy = |copy| queues.needed_from(POP_COPIES, 0, copy);
+            let copies = self.copies.look(queues, &name.topic, name.queue, |copies| Some(copies.clone()))?;
+            let (copies, mut moved) = (copies.unwrap_or_default(), BTreeMap::new());
+            open.retain(|&(offset, last)| {
+                // A copy that precedes its original belongs to a deleted topic of the same name.
+                let copy =
+                    copies.get(&offset).filter(|copy| offset < min || of_copy(**copy) > of_original(offset));
+                moved.extend(copy.map(|copy| (*copy, (offset, last))));
+                copy.is_none() && offset >= min
+            });
+            // A first delivery counts only when the group has left its segment: otherwise a slow group at the start of the log would
+            // hold all of its backlog, whatever `cleanFileForciblyEnable` says.
+            let reached = queues.segment_start(of_original(next));
+            let (left, ahead) =
+                open.split_at(open.partition_point(|(offset, _)| of_original(*offset) < reached));
+            let retry = |(offset, last), copy: Option<u64>| {
+                let position = copy.map_or_else(|| of_original(offset), of_copy);
+                (position < before).then(|| Retry {
+                    name: Arc::clone(&name),
+                    is_ordered,
+                    offset,
+                    last,
+                    copy,
+                    position,
+                })
+            };
+            let originals = left.iter().chain(ahead.iter().filter(|(_, last)| has_failed(last)));
+            retries.extend(originals.map_while(|open| retry(*open, None)).take(count_max));
+            retries
+                .extend(moved.into_iter().map_while(|(copy, open)| retry(open, Some(copy))).take(count_max));
         }
+        Ok(retries)
+    }
+
+    /// The queues with waiting messages. The leader's own state counts, which the log gets a second later.
+    fn open_queues(&self, now_ms: i64) -> BTreeMap<QueueName, OpenQueue> {
+        let mut all = BTreeMap::new();
+        let mut set =
+            |name: &QueueName, is_ordered, next, open: &mut dyn Iterator<Item = (u64, Delivery)>| {
+                let committed = self.offsets.get(&name.group, &name.topic, name.queue).map_or(0, unsigned);
+                let waits = |(offset, last): &(u64, Delivery)| {
+                    let until_ms = last.visible_ms.min(last.popped_ms.saturating_add(KEPT_MAX_MS));
+                    *offset >= committed && now_ms < until_ms.saturating_add(FETCHED_WITHIN_MS)
+                };
+                let open: Vec<_> = open.filter(waits).collect();
+                if open.is_empty() {
+                    all.remove(name);
+                } else {
+                    all.insert(name.clone(), OpenQueue { is_ordered, open, next });
+                }
+            };
+        for (name, kept) in &self.kept.lock().0 {
+            set(name, matches!(kept, Persisted::Ordered(_)), kept.delivered_to(), &mut kept.open());
+        }
+        for queue in [&self.noted, &self.watched].into_iter().flat_map(|changed| changed.lock().clone()) {
+            let state = queue.lock();
+            if !state.is_gone {
+                let is_ordered = matches!(state.consumption, Consumption::Ordered(_));
+                set(
+                    &queue.name,
+                    is_ordered,
+                    state.consumption.handed_out(),
+                    &mut state.consumption.all_open(),
+                );
+            }
+        }
+        all
     }
 }

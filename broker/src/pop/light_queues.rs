@@ -40,9 +40,17 @@ impl Popper {
         Ok(read)
     }
 
-    /// Reads one message of a queue of any kind.
+    /// Reads one message of a queue of any kind, or its copy if retention has deleted it.
     pub(super) fn message(&self, topic: &str, queue: u32, offset: u64) -> Result<Option<Bytes>, BrokerError> {
         let record = self.parts.store.message_in_queue(topic, queue, offset)?;
+        if record.is_none() {
+            return Ok(self.parts.table.copies.read(
+                self.parts.store.queue_positions(),
+                topic,
+                queue,
+                offset,
+            )?);
+        }
         Ok(record.map(|record| if self.is_light(topic, queue) { placed_at(&record, offset) } else { record }))
     }
 

@@ -1,6 +1,7 @@
 //! The leader's state of one queue of a group.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 use progress::{Consumption, QueueName};
@@ -33,6 +34,14 @@ pub(super) struct QueueState {
     pub(super) has_consumer: bool,
     /// The filter of the last pop, for tools.
     pub(super) filter: Option<Arc<Wanted>>,
+    pub(super) pause: Option<Pause>,
+}
+
+/// Retention is about to delete the messages before an offset. A group that has not passed them gets nothing meanwhile.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pause {
+    pub(super) before_offset: u64,
+    pub(super) until: Instant,
 }
 
 /// A queue of a group. Pops, answers and the table share it.
@@ -57,6 +66,7 @@ impl PopQueue {
             rewound_from: 0,
             has_consumer: false,
             filter: None,
+            pause: None,
         };
         Self { name, state: Mutex::new(state) }
     }

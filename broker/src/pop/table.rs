@@ -23,6 +23,7 @@ use progress::{
 use protocol::RequestCode;
 
 use super::alarms::Alarms;
+use super::copies::Copies;
 use super::queue::{PopQueue, QueueState};
 use crate::config::Config;
 use crate::consumer_offset::{OffsetTable, is_deleted_with};
@@ -76,10 +77,11 @@ pub(crate) struct PopTable {
     /// The log's state.
     pub(super) kept: Mutex<PersistedQueues>,
     /// Queues that have changed.
-    noted: Mutex<Vec<Arc<PopQueue>>>,
+    pub(super) noted: Mutex<Vec<Arc<PopQueue>>>,
     /// Queues with changes that the log may still need.
-    watched: Mutex<Vec<Arc<PopQueue>>>,
+    pub(super) watched: Mutex<Vec<Arc<PopQueue>>>,
     pub(super) alarms: Alarms,
+    pub(super) copies: Copies,
     logged_ms: AtomicI64,
     swept_ms: AtomicI64,
     changes: AtomicU64,
@@ -101,6 +103,7 @@ impl PopTable {
             noted: Mutex::default(),
             watched: Mutex::default(),
             alarms: Alarms::default(),
+            copies: Copies::default(),
             logged_ms: AtomicI64::new(0),
             swept_ms: AtomicI64::new(0),
             changes: AtomicU64::new(0),

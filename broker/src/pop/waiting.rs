@@ -26,6 +26,10 @@ impl Waiting {
         Self { held: HeldRequests::new(limit, activity), wakes: AtomicU64::new(0), popper: OnceLock::new() }
     }
 
+    pub(super) fn popper(&self) -> Option<Arc<Popper>> {
+        self.popper.get()?.upgrade()
+    }
+
     /// Sets the `Popper` that runs woken pops. The store is opened before the `Popper` exists, so this comes later.
     pub(super) fn attach(&self, popper: &Arc<Popper>) {
         let is_first = self.popper.set(Arc::downgrade(popper)).is_ok();
@@ -61,7 +65,7 @@ impl Waiting {
         if self.held.len() == 0 {
             return;
         }
-        let Some(popper) = self.popper.get().and_then(Weak::upgrade) else { return };
+        let Some(popper) = self.popper() else { return };
         let read = || popper.parts.store.message_at(arrival.physical_offset).ok()?;
         let message = NewMessage::new(arrival, read);
         let queue = arrival.queue.queue_id();
@@ -125,7 +129,7 @@ impl Waiting {
         if self.held.len() == 0 {
             return None;
         }
-        let popper = self.popper.get()?.upgrade()?;
+        let popper = self.popper()?;
         let (table, now_ms) = (&popper.parts.table, popper.parts.runtime.unix_ms());
         for queue in table.take_due(now_ms) {
             self.wake(&queue.name.topic, &queue.name.group, queue.name.queue);
@@ -150,7 +154,7 @@ impl Waiting {
     }
 
     fn run(&self, pops: Vec<Pop>) {
-        let Some(popper) = self.popper.get().and_then(Weak::upgrade) else { return };
+        let Some(popper) = self.popper() else { return };
         pops.into_iter().for_each(|pop| popper.start(pop));
     }
 }

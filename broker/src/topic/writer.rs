@@ -217,8 +217,9 @@ impl TopicWriter {
     /// Deletes the queues of topics without a configuration; returns the names of these topics.
     pub(crate) async fn delete_unused(&self) -> Result<Vec<String>, BrokerError> {
         let mut unused: Vec<String> = self.store.topics().iter().map(|name| name.to_string()).collect();
-        // The records of expiries decide where new light queues begin.
-        unused.retain(|name| self.table.get(name).is_none() && name != protocol::light::EXPIRY_TOPIC);
+        // The records of expiries decide where new light queues begin, and the copies wait for their redelivery.
+        let kept = [protocol::light::EXPIRY_TOPIC, protocol::topic::POP_COPIES];
+        unused.retain(|name| self.table.get(name).is_none() && !kept.contains(&name.as_str()));
         for name in &unused {
             change(&*self.log, &self.deletion(name)).await?;
         }

@@ -7,10 +7,10 @@ use std::time::Duration;
 use broker::Broker;
 use disk::{MemDisk, Segments};
 use protocol::message_id::OffsetMessageId;
-use protocol::topic;
+use protocol::{RemotingCommand, RequestCode, topic};
 use store::MessageStore;
 
-use crate::popping::{ANY, acknowledge, bodies, hide, pop};
+use crate::popping::{ANY, Ask, Popped, acknowledge, bodies, hide, pop, popped, request};
 use crate::simulated::World;
 use crate::support::{Client, Matchmaker, Sent, send_request, start, until};
 use crate::timers::{recall, send_due};
@@ -325,6 +325,124 @@ async fn a_popped_message_is_kept_for_its_redelivery_and_not_for_ever() {
         assert!(store.commit_log_min() > 0);
         stop(broker).await;
     }
+}
+
+/// Disks at the limits of the default configuration.
+const LIMITS: [(&str, &str); 3] =
+    [KEPT, ("diskSpaceCleanForciblyRatio", "85"), ("diskSpaceWarningLevelRatio", "90")];
+const RETRY: Duration = Duration::from_secs(600);
+
+/// Sends ordinary messages until retention has deleted the first segment.
+async fn fill_until_deleted(client: &Client, store: &MessageStore) {
+    while store.commit_log_min() == 0 {
+        fill(client, store, 1).await;
+        pass(2).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pop_retry_moves_forward_on_a_full_disk_and_keeps_its_time_its_count_and_its_receipt() {
+    let (mut world, keys) = (world_with_disk_of(64), [&KEYS[..], &LIMITS].concat());
+    let broker = world.start(&keys).await;
+    let (client, store) = (world.client(), Arc::clone(&broker.parts().store));
+    for body in ["failed", "slow", "done"] {
+        client.send("TopicA", 0, body, "").await;
+    }
+    let got = pop(&world, &client, ANY).await;
+    hide(&client, &got[0], RETRY).await;
+    hide(&client, &got[1], RETRY).await;
+    assert_eq!(acknowledge(&client, &got[2]).await, 0);
+    fill(&client, &store, 130).await;
+    assert!(store.min_offset(topic::POP_COPIES, 0) > 0, "the copies have moved too");
+    assert_eq!(client.call(RemotingCommand::request(RequestCode::CleanUnusedTopic)).await.code, 0);
+    world.kill(broker).await;
+    let broker = world.start(&keys).await;
+    let client = world.client();
+    assert_eq!(acknowledge(&client, &got[1]).await, 0);
+    assert_eq!(bodies(&pop(&world, &client, ANY).await), [], "it is not time yet");
+    tokio::time::sleep(RETRY).await;
+    assert_eq!(bodies(&pop(&world, &client, Ask { group: "Other", ..ANY }).await), []);
+    let again = pop(&world, &client, ANY).await;
+    assert_eq!((bodies(&again), again[0].offset), (vec![("failed", 1)], 0));
+    assert_eq!(acknowledge(&client, &again[0]).await, 0);
+    pass(20).await;
+    assert_eq!(bodies(&pop(&world, &client, ANY).await), []);
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pop_retry_on_full_disks_reaches_the_next_leader_or_else_the_dead_letter_queue() {
+    async fn pop_at(trio: &Trio, client: &Client, ask: Ask<'_>) -> Vec<Popped> {
+        popped(&client.ask(RequestCode::PopMessage, &request(trio.now_ms(), ask)).await, ask)
+    }
+    for (version, order, moves) in [("0", None, true), ("5", None, false), ("0", Some(""), false)] {
+        let keys = [("raftGroupVersionMax", version), ("mappedFileSizeCommitLog", "5246976")];
+        let mut trio = Trio::start(&[&KEYS[3..], &LIMITS, &keys].concat()).await;
+        trio.hand_over_to(0).await;
+        // The leader's own disk has space.
+        (1..3).for_each(|number| trio.disk(number).set_capacity(Some(80 << 20)));
+        let (client, ask) = (trio.client(0), Ask { order, ..ANY });
+        client.send("TopicA", 0, "failed", "").await;
+        hide(&client, &pop_at(&trio, &client, ask).await[0], RETRY / 10).await;
+        fill_until_deleted(&client, &trio.running(0).broker.parts().store).await;
+        trio.stop_one(0).await;
+        tokio::time::sleep(RETRY / 10).await;
+        let client = trio.client(trio.leader().await);
+        let again = pop_at(&trio, &client, ask).await;
+        if moves {
+            assert_eq!(bodies(&again), [("failed", 1)]);
+        } else {
+            assert_eq!((again.len(), all(&client, "%DLQ%G").await), (0, vec!["failed".to_owned()]));
+        }
+        trio.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_group_that_keeps_failing_in_the_oldest_segment_stops_no_send_and_loses_no_retry() {
+    let world = world_with_disk_of(64);
+    let broker = world.start(&[&KEYS[..], &LIMITS].concat()).await;
+    let (client, store) = (world.client(), Arc::clone(&broker.parts().store));
+    for body in numbers(600) {
+        client.send("TopicA", 0, &body, "").await;
+    }
+    let mut failed = 0;
+    while store.commit_log_min() == 0 {
+        for message in pop(&world, &client, Ask { count: 1, ..ANY }).await {
+            hide(&client, &message, RETRY).await;
+            failed += 1;
+        }
+        client.send("Other", 0, &"x".repeat(32_000), "").await;
+        tokio::time::sleep(Duration::from_millis(230)).await;
+    }
+    tokio::time::sleep(RETRY).await;
+    while let count @ 1.. = pop(&world, &client, ANY).await.len() {
+        failed -= count;
+    }
+    assert_eq!(failed, 0);
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_full_of_pop_retries_dead_letters_the_oldest_and_takes_sends() {
+    let world = world_with_disk_of(64);
+    let broker = world.start(&[&KEYS[..], &LIMITS].concat()).await;
+    let (client, store) = (world.client(), Arc::clone(&broker.parts().store));
+    while store.commit_log_min() == 0 {
+        client.send("TopicA", 0, &"x".repeat(30_000), "").await;
+        hide(&client, &pop(&world, &client, ANY).await[0], RETRY * 6).await;
+        pass(1).await;
+    }
+    pass(120).await;
+    client.send("Other", 0, "accepted", "").await;
+    tokio::time::sleep(RETRY * 6).await;
+    let (dead, mut retried) = (store.max_offset("%DLQ%G", 0), 0);
+    while let count @ 1.. = pop(&world, &client, ANY).await.len() {
+        retried += count as u64;
+    }
+    assert!(dead > 0 && retried > 0, "{dead} dead letters, {retried} retries");
+    assert_eq!(dead + retried, store.max_offset("TopicA", 0));
+    stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]

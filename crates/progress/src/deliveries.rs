@@ -269,7 +269,8 @@ impl Deliveries {
         self.advance(next);
     }
 
-    fn advance(&mut self, next: u64) {
+    /// Passes over the new messages before this offset. Open ones stay open.
+    pub fn advance(&mut self, next: u64) {
         if next > self.next {
             self.next = next;
             self.ahead = self.ahead.split_off(&next);

@@ -41,6 +41,8 @@ pub const SELF_TEST: &str = "SELF_TEST_TOPIC";
 pub const OFFSET_MOVED_EVENT: &str = "OFFSET_MOVED_EVENT";
 /// Timer messages of 5.x wait here.
 pub const TIMER: &str = "rmq_sys_wheel_timer";
+/// Copies of popped messages whose segments retention needs. RocketMQ does not have it.
+pub const POP_COPIES: &str = "rmq_sys_POP_COPIES";
 /// The topic in which RocketMQ logs pops; the cluster's name follows.
 pub const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
 /// The suffix of a cluster's reply topic.
@@ -79,6 +81,7 @@ pub const NOT_ALLOWED_TO_SEND: &[&str] = &[
     // RocketMQ takes messages for it; here it also holds what was delivered.
     TIMER,
     crate::light::EXPIRY_TOPIC,
+    POP_COPIES,
 ];
 
 /// The retry topic of a group.

@@ -2,6 +2,12 @@
 //!
 //! The store does not know which messages wait, nor how to move them. Its owner does.
 
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::error::StoreError;
+
 /// The messages that wait for a delay level, a delivery time, a redelivery or the end of their transaction.
 pub trait WaitingMessages: Send + Sync + 'static {
     /// The position of the first one; `u64::MAX` without any, and 0 while that is not known.
@@ -17,6 +23,12 @@ pub trait QueuePositions {
     /// tiered storage keeps them; 0 if the queue cannot be read now.
     fn needed_from(&self, topic: &str, queue_id: u32, queue_offset: u64) -> u64;
 
+    /// The offsets of a queue's messages in this log.
+    fn offsets(&self, topic: &str, queue_id: u32) -> Range<u64>;
+
+    /// Reads a message of this log.
+    fn message(&self, topic: &str, queue_id: u32, queue_offset: u64) -> Result<Option<Bytes>, StoreError>;
+
     /// Where the segment with this position begins.
     fn segment_start(&self, position: u64) -> u64;
 }
@@ -28,6 +40,8 @@ pub struct HeldBack {
     pub before: u64,
     /// Later passes may delete up to here: these segments have expired too, or the disk is short of space.
     pub reach: u64,
+    /// Whether a disk is short of space, so that sends are refused unless these segments go.
+    pub is_short: bool,
 }
 
 /// How full the disk may be for an append. Waiting messages can only free the log if they can leave it, so they may use the space

@@ -27,8 +27,14 @@ pub(crate) fn after_gap(end: u64) -> u64 {
 impl ConsumeQueue {
     /// Whether consumers keep offsets of this queue. The broker's progress in its own queues is in the log, and is lost with it.
     pub(crate) fn has_consumers(&self) -> bool {
-        ![topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF, topic::TRANSACTION_OP_HALF]
-            .contains(&&**self.topic())
+        ![
+            topic::SCHEDULE,
+            topic::TIMER,
+            topic::TRANSACTION_HALF,
+            topic::TRANSACTION_OP_HALF,
+            topic::POP_COPIES,
+        ]
+        .contains(&&**self.topic())
     }
 
     /// The offset of the next message, if the queue has had none since a power cut left the log at `cut_at`. 0 stands for no power

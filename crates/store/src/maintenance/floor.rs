@@ -2,8 +2,10 @@
 //!
 //! Always true: no decision deletes the segment of a waiting message, however full the disk is.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use disk::{Bug, Segments, planted};
 
 use super::retention::{RetentionConfig, RetentionDecision, RetentionView, decide};
@@ -20,10 +22,11 @@ impl StoreState {
         waiting.map_or(u64::MAX, |waiting| waiting.first_position(self))
     }
 
-    /// Asks the store's owner to move the waiting messages before this position.
-    pub(crate) fn move_waiting_before(&self, before: u64) {
+    /// Asks the store's owner to move the waiting messages that hold a deletion back.
+    pub(crate) fn move_waiting(&self, held: HeldBack) {
         if let Some(waiting) = &self.hooks.waiting {
-            waiting.move_forward(HeldBack { before, reach: self.retention_reach.load(Relaxed).max(before) });
+            waiting
+                .move_forward(HeldBack { reach: self.retention_reach.load(Relaxed).max(held.reach), ..held });
         }
     }
 
@@ -55,6 +58,16 @@ impl QueuePositions for StoreState {
         // Tiered storage takes the messages of consumers, and not the broker's own queues.
         let queue = self.queues.find(topic, queue_id).filter(|queue| !(is_tiered && queue.has_consumers()));
         queue.map_or(u64::MAX, |queue| first_position(&self.segments, &queue, queue_offset).unwrap_or(0))
+    }
+
+    fn offsets(&self, topic: &str, queue_id: u32) -> Range<u64> {
+        self.queues.find(topic, queue_id).map_or(0..0, |queue| queue.min_offset()..queue.max_offset())
+    }
+
+    fn message(&self, topic: &str, queue_id: u32, queue_offset: u64) -> Result<Option<Bytes>, StoreError> {
+        self.queues
+            .find(topic, queue_id)
+            .map_or(Ok(None), |queue| self.message_in_queue(&queue, queue_offset))
     }
 
     fn segment_start(&self, position: u64) -> u64 {

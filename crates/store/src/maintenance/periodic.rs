@@ -25,6 +25,7 @@ use crate::recovery::checkpoint::{Checkpoint, CheckpointFile};
 use crate::recovery::queue_rebuild::QueueRebuild;
 use crate::recovery::startup::{check_queue, first_time, trim_queue};
 use crate::state::{LogEnd, StoreState};
+use crate::waiting::HeldBack;
 
 /// More queues than this are not synced one by one: one sync of the whole file system takes less time.
 const SYNCED_SINGLY_MAX: usize = 64;
@@ -331,7 +332,8 @@ impl Maintenance {
         // A log that the caller writes needs a snapshot before a segment may go: only the caller deletes in it.
         let Some(flush) = &self.flush else { return Ok(0) };
         if let Some(before) = self.state.held_back() {
-            self.state.move_waiting_before(before);
+            let is_short = self.state.retention.read().is_short(space.used_ratio());
+            self.state.move_waiting(HeldBack { before, reach: before, is_short });
         }
         let Some(position) = decision.delete_before else { return Ok(0) };
         // The copies of the messages that waited in these segments must survive a power cut.

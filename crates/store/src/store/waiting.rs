@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::error::StoreError;
 use crate::store::MessageStore;
-use crate::waiting::{Admission, QueuePositions};
+use crate::waiting::{Admission, HeldBack, QueuePositions};
 
 impl MessageStore {
     /// The position of the first message that still waits: for a delay level, a delivery time, a redelivery or the end of its
@@ -16,7 +16,12 @@ impl MessageStore {
     /// Notes that retention wants to delete everything before `position`, and that waiting messages hold it back. Returns at once:
     /// the leader or master moves them forward in the background.
     pub fn move_waiting_before(&self, position: u64) {
-        self.state.move_waiting_before(position);
+        self.move_waiting(HeldBack { before: position, reach: position, is_short: false });
+    }
+
+    /// The same for a deletion that the disks of other replicas may need.
+    pub fn move_waiting(&self, held: HeldBack) {
+        self.state.move_waiting(held);
     }
 
     /// The position before which the last check of this disk would have deleted the log, if waiting messages kept it from that.

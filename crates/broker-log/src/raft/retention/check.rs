@@ -112,7 +112,7 @@ async fn decide(replica: &RaftReplica, reports: &Reports, asked: bool) -> Result
     let decided = reports.decided(asked);
     let wanted = replica.segments.segment_start(reports.wanted(asked).min(replica.store.not_uploaded_from()));
     if wanted > decided.max(start.get()) && replica.is_leader() {
-        replica.store.move_waiting_before(wanted);
+        replica.store.move_waiting(reports.held_back(wanted));
     }
     if planted(Bug::ReplicaDeletesAlone) {
         start.learn(reports.own.needed_before);

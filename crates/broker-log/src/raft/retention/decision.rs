@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use store::HeldBack;
 
 /// What one member says about its log and its disk. Each position is the start of a segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +97,14 @@ impl Reports {
     /// Whether this replica is short of space while the majority is not, so that nothing is deleted for it.
     pub(super) fn is_short_alone(&self) -> bool {
         self.own.is_short && self.are_of_majority() && self.of_majority(|report| report.is_short.into()) == 0
+    }
+
+    /// The request to move the waiting messages before this position. The leader's own disk may be the largest.
+    pub(super) fn held_back(&self, before: u64) -> HeldBack {
+        let is_forced = self.of_voters.iter().any(|report| report.needed_before >= before);
+        let with_room = self.of_voters.iter().filter(|report| !report.is_short).count();
+        let is_short = with_room <= self.voters / 2;
+        HeldBack { before, reach: if is_forced && is_short { u64::MAX } else { before }, is_short }
     }
 
     /// Whether a member has some of this part of the log.
