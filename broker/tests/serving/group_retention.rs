@@ -158,6 +158,31 @@ async fn segments_expire_by_the_clocks_of_a_majority() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_group_deletes_for_its_smaller_disk_when_the_third_replica_stays_away_but_not_for_a_restart() {
+    for hold in HOLDS {
+        let mut trio = filled(&[(HOLD, hold)]).await;
+        // With this file, the disk has space for another segment at 87 %.
+        trio.disk(1).open("/other".as_ref(), OpenHow::Create).unwrap().allocate(6 * SEGMENT).unwrap();
+        fill_disk(&trio, 1, 87);
+        for _ in 0..2 {
+            trio.stop_one(2).await;
+            sleep(CHECKS).await;
+            trio.start_again(2).await;
+            sleep(CHECKS).await;
+        }
+        assert_eq!(deleted(&trio), [0; 3]);
+        trio.stop_one(2).await;
+        sleep(2 * CHECKS).await;
+        assert_eq!(deleted(&trio), [1, 1, 0]);
+        for _ in 0..MESSAGES {
+            trio.client(0).send("TopicA", 1, &"x".repeat(1_000_000), "").await;
+            sleep(Duration::from_secs(10)).await;
+        }
+        trio.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_clock_that_stood_still_during_an_outage_does_not_age_new_segments() {
     let mut trio = filled(&[]).await;
     for number in [2, 1, 0] {

@@ -3,6 +3,7 @@
 //! A message or a change of tables is proposed to the log, committed by a majority, applied on every replica in the same order,
 //! and answered by the leader. `raft-log` does the first three; this folder defines what a message is in that log.
 
+mod absences;
 mod answered;
 mod answers;
 mod apply;

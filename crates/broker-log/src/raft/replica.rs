@@ -13,6 +13,7 @@ use runtime::{Runtime, watch};
 use store::MessageStore;
 use store_dir::OwnedStore;
 
+use super::absences::Absences;
 use super::answered::AnsweredPart;
 use super::apply::Applier;
 use super::group_clock::GroupClock;
@@ -46,6 +47,7 @@ pub struct RaftReplica {
     pub(super) is_rescue: bool,
     /// Whether this replica's disk is short of space while those of the majority are not.
     pub(super) is_short_alone: AtomicBool,
+    pub(super) absences: Absences,
     pub(super) clock: Arc<GroupClock>,
     pub(super) applier: Arc<Applier>,
     pub(super) segments: Arc<Segments>,

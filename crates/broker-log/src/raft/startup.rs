@@ -14,6 +14,7 @@ use runtime::{Runtime, watch};
 use store::{Hooks, MessageStore};
 use store_dir::{Origin, OwnedStore, mark};
 
+use super::absences::Absences;
 use super::answered::AnsweredPart;
 use super::apply::Applier;
 use super::classic_store::{inherit, keep_classic_tables, warn_of_copied_tables};
@@ -152,6 +153,7 @@ impl ReplicaParts {
             log_start: self.log_start,
             deleting: tokio::sync::Mutex::default(),
             is_short_alone: AtomicBool::new(false),
+            absences: Absences::default(),
             clock: self.clock,
             applier,
             segments,

@@ -173,6 +173,7 @@ pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report,
     let is_on_time = *replica.clock.is_compared.borrow() && replica.clock.ahead_ms() == 0;
     let (held, start) = (replica.held(), replica.log_start.get());
     let segments = Arc::clone(&replica.segments);
+    let absences = Some(replica.absences.lengths(replica.runtime.now()));
     let report = move || {
         let pressure = store.disk_pressure()?;
         // A replica that is behind may have missed a longer `fileReservedTime`. Full disks can keep all replicas from catching up.
@@ -185,6 +186,8 @@ pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report,
             leads,
             is_due: pressure.is_due || (pressure.is_hour && is_on_time),
             is_short: pressure.is_short,
+            is_full: pressure.is_full,
+            absences,
             expired_before,
             needed_before: pressure.needed_before,
             keep_from: segments.segment_start(keep_from),
@@ -207,6 +210,9 @@ async fn collect(replica: &RaftReplica) -> Result<Reports, OperationError> {
         Some((node, report?))
     };
     let answers = join_all(members.iter().filter(|node| **node != replica.number).map(ask)).await;
+    let is_silent =
+        |node: &u64| *node != replica.number && !answers.iter().flatten().any(|(of, _)| of == node);
+    replica.absences.record(voters.iter().copied().filter(is_silent), replica.runtime.now());
     // Last, so that it has the settings of now although this process was paused meanwhile.
     let own = own_report(replica).await?;
     let (mut of_voters, mut of_learners) = (Vec::new(), Vec::new());

@@ -1,9 +1,16 @@
 //! How far a group deletes, from the reports of its members: rules without I/O.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use store::HeldBack;
+
+/// A silent voter counts as having free space for so long, so that its restart deletes nothing.
+const ABSENCE_MAX: Duration = Duration::from_secs(60);
+/// The same once a full disk is about to stop the group: until the next check, at the default interval.
+const ABSENCE_MAX_WHEN_FULL: Duration = Duration::from_millis(9_500);
 
 /// What one member says about its log and its disk. Each position is the start of a segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +26,10 @@ pub(in crate::raft) struct Report {
     pub(super) is_due: bool,
     /// Whether its disk is so full that a single broker would delete early, or refuse messages.
     pub(super) is_short: bool,
+    /// Whether its disk has no space for another segment.
+    pub(super) is_full: bool,
+    /// The voters that do not answer it, and for how long. Release 0.4.0 does not say.
+    pub(super) absences: Option<BTreeMap<u64, Duration>>,
     /// Everything before this has expired, by its settings.
     pub(super) expired_before: u64,
     /// Everything before this has to go for its disk to have room again.
@@ -73,6 +84,24 @@ impl Reports {
         positions.get(self.voters / 2).copied().unwrap_or(0)
     }
 
+    /// The number of voters that have long been silent towards all who answer. One broken link makes no voter absent.
+    fn long_absent(&self) -> usize {
+        let is_full = self.of_voters.iter().any(|report| report.is_short && report.is_full);
+        let max = if is_full { ABSENCE_MAX_WHEN_FULL } else { ABSENCE_MAX };
+        let views = || self.of_voters.iter().chain([&self.own]).filter_map(|report| report.absences.as_ref());
+        let is_absent = |node: &&u64| views().all(|view| view.get(node).is_some_and(|length| *length >= max));
+        self.own.absences.iter().flat_map(BTreeMap::keys).filter(is_absent).count()
+    }
+
+    /// The least that satisfies the needs of a majority of the voters; 0 if no majority has answered. A silent voter needs nothing
+    /// at first, and later belongs to no majority.
+    fn need_of_majority(&self, need: impl Fn(&Report) -> u64) -> u64 {
+        let mut needs: Vec<u64> = self.of_voters.iter().map(need).collect();
+        needs.resize(self.voters.saturating_sub(self.long_absent()).max(needs.len()), 0);
+        needs.sort_unstable();
+        if self.are_of_majority() { needs[self.voters / 2] } else { 0 }
+    }
+
     /// The latest start that a member knows of.
     pub(super) fn start(&self) -> u64 {
         self.all().map(|report| report.start).max().unwrap_or(0)
@@ -86,7 +115,7 @@ impl Reports {
             .map(|report| report.expired_before)
             .fold(self.of_majority(|report| report.expired_before), u64::min);
         let is_due = asked || self.all().any(|report| report.is_due);
-        self.of_majority(|report| report.needed_before).max(if is_due { expired } else { 0 })
+        self.need_of_majority(|report| report.needed_before).max(if is_due { expired } else { 0 })
     }
 
     /// Where the log starts from now on, unless it starts later already.
@@ -96,7 +125,9 @@ impl Reports {
 
     /// Whether this replica is short of space while the majority is not, so that nothing is deleted for it.
     pub(super) fn is_short_alone(&self) -> bool {
-        self.own.is_short && self.are_of_majority() && self.of_majority(|report| report.is_short.into()) == 0
+        self.own.is_short
+            && self.are_of_majority()
+            && self.need_of_majority(|report| report.is_short.into()) == 0
     }
 
     /// The request to move the waiting messages before this position. The leader's own disk may be the largest.
@@ -138,6 +169,8 @@ mod tests {
         leads: false,
         is_due: false,
         is_short: false,
+        is_full: false,
+        absences: None,
         expired_before: 0,
         needed_before: 0,
         keep_from: u64::MAX,
@@ -165,6 +198,25 @@ mod tests {
         assert_eq!(of_three(&[HEALTHY, short(900), short(200)]).decided(false), 200);
         assert!(of_three(&[short(900), HEALTHY, HEALTHY]).is_short_alone());
         assert!(!of_three(&[short(900), HEALTHY, short(0)]).is_short_alone());
+    }
+
+    #[test]
+    fn a_voter_that_no_other_has_heard_for_long_does_not_count_as_having_space() {
+        let missing =
+            |seconds, report| Report { absences: Some([(2, Duration::from_secs(seconds))].into()), ..report };
+        let (full, hearing) =
+            (Report { is_full: true, ..short(900) }, Report { absences: Some([].into()), ..HEALTHY });
+        for (reports, decided) in [
+            (vec![missing(59, HEALTHY), missing(70, short(900))], 0),
+            (vec![missing(60, HEALTHY), missing(70, short(900))], 900),
+            (vec![missing(60, short(200)), short(900)], 900),
+            (vec![missing(5, HEALTHY), missing(5, full.clone())], 0),
+            (vec![missing(10, HEALTHY), missing(10, full.clone())], 900),
+            (vec![missing(600, full.clone()), hearing], 0),
+            (vec![missing(600, full)], 0),
+        ] {
+            assert_eq!(of_three(&reports).decided(false), decided, "{reports:?}");
+        }
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub struct DiskPressure {
     pub pass_end: u64,
     /// How many bytes can be written before it is short.
     pub room_bytes: u64,
+    /// Whether it has no space for another segment.
+    pub is_full: bool,
 }
 
 impl Maintenance {
@@ -45,6 +47,7 @@ impl Maintenance {
             // Another store on a full disk would delete unexpired segments before the next check.
             pass_end: if is_forced { u64::MAX } else { pass_end },
             room_bytes: limit_bytes.saturating_sub(log.used),
+            is_full: log.available < size,
         })
     }
 }
