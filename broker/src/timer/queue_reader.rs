@@ -127,11 +127,11 @@ impl QueueReader {
         self.timers.clear(2 * from, LogRange { began: 2 * from, complete_from: from })
     }
 
-    /// Reads some new messages; returns whether there are more.
-    pub(super) fn read(&mut self, leads: bool) -> Result<bool, BrokerError> {
+    /// Reads some new messages; returns whether there are more. `has_floor` says that the log has deleted no message while it waited.
+    pub(super) fn read(&mut self, leads: bool, has_floor: bool) -> Result<bool, BrokerError> {
         let (min, max) = (self.messages.min_offset(TIMER, 0), self.messages.max_offset(TIMER, 0));
         if self.next_offset() < min {
-            self.pass_deleted(min)?;
+            self.pass_deleted(min, has_floor)?;
         } else if 2 * min < self.timers.range().began
             && self.next_offset() <= max
             && self.messages.message_in_queue(TIMER, 0, min)?.is_some()
@@ -159,9 +159,9 @@ impl QueueReader {
     }
 
     /// Handles messages that the log deleted before they were read here. Usually the log has copies of all waiting messages, and
-    /// is read from its beginning. Otherwise the timers keep what they have.
-    fn pass_deleted(&mut self, min: u64) -> Result<(), BrokerError> {
-        if self.has_copies_behind(min)? {
+    /// is read from its beginning: the deleted part may have recalled or delivered any timer. Otherwise the timers keep what they have.
+    fn pass_deleted(&mut self, min: u64, has_floor: bool) -> Result<(), BrokerError> {
+        if has_floor || self.has_copies_behind(min)? {
             return Ok(self.begin_anew()?);
         }
         let next = self.next_offset();

@@ -144,6 +144,32 @@ async fn a_new_leader_has_the_waiting_messages_that_the_last_one_moved() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replica_that_was_away_for_longer_than_the_retention_delivers_only_what_still_waits() {
+    let mut trio =
+        Trio::start(&[&KEYS[..2], &KEYS[4..], &[("mappedFileSizeCommitLog", "5246976")]].concat()).await;
+    trio.hand_over_to(0).await;
+    let client = trio.client(0);
+    let halves = send_each_kind(&client, trio.now_ms()).await;
+    let recalled = send_due(&client, "recalled-meanwhile", trio.now_ms() + 300_000).await;
+    send_due(&client, "due-meanwhile", trio.now_ms() + 10_000).await;
+    let ended = send_half(&client, "Paid", 0, "ended-meanwhile", "").await;
+    pass(3).await;
+    trio.stop_one(2).await;
+    assert_eq!((recall(&client, &recalled).await.0, end(&client, &ended, ROLLBACK).await), (0, 0));
+    pass(15).await;
+    let store = Arc::clone(&trio.running(0).broker.parts().store);
+    fill(&client, &store, 2).await;
+    pass(10).await;
+    assert!(store.commit_log_min() > 0);
+    trio.start_again(2).await;
+    pass(10).await;
+    trio.hand_over_to(2).await;
+    assert_eq!(trio.running(2).broker.parts().transaction_table.open(), halves.len() as u64);
+    expect_each_kind(&trio.client(2), &halves).await;
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_recalled_timer_does_not_hold_the_floors_of_the_followers() {
     let trio = Trio::start(&[&KEYS[..2], &KEYS[4..]].concat()).await;
     let leader = trio.leader().await;
