@@ -299,6 +299,31 @@ async fn an_incomplete_replica_without_room_says_so_and_is_refused_the_leadershi
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_upgrade_continues_past_the_replica_whose_full_disk_has_deleted_most() {
+    async fn is_ready(trio: &Trio, number: usize) -> bool {
+        trio.client(number).call(RemotingCommand::request(RequestCode::Ready)).await.code == 0
+    }
+    let mut trio = filled(&[(HOLD, "4")]).await;
+    trio.set(HOLD, "0");
+    for (number, lacking) in [(0, 2), (1, 0), (2, 0)] {
+        remove_oldest(&mut trio, number, lacking).await;
+        fill_disk(&trio, number, 78);
+        trio.client(trio.leader().await).send("TopicA", 1, "meanwhile", "").await;
+        trio.start_again(number).await;
+        sleep(Duration::from_secs(5)).await;
+        assert!(is_ready(&trio, number).await, "replica {number}");
+    }
+    assert_eq!(finalize(&trio).await.0, 0);
+    sleep(CHECKS).await;
+    assert_eq!((is_ready(&trio, 0).await, deleted(&trio)), (true, [2, 0, 0]));
+    assert_serves(&trio, 1, 0).await;
+    trio.stop_one(2).await;
+    sleep(CHECKS).await;
+    assert!(!is_ready(&trio, 0).await, "only one complete replica runs");
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_incomplete_replicas_wait_for_the_one_that_may_have_the_rest() {
     let mut trio = filled(&[]).await;
     trio.stop_one(2).await;

@@ -3,7 +3,7 @@
 //! Always true: it never goes back. The table is empty until the group has deleted something at version 5.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use runtime::watch;
 
@@ -22,12 +22,20 @@ pub struct LogStart {
     pub(super) presumed: Arc<AtomicU64>,
     /// Notified when one of them has changed, or a snapshot has replaced the log.
     pub(super) changed: watch::Sender<()>,
+    /// Whether this replica has no space for the segments that it lacks, and restarts of the others need not wait for that.
+    pub(super) stays_incomplete: AtomicBool,
 }
 
 impl Default for LogStart {
     fn default() -> Self {
         let [recorded, known] = [0; 2].map(AtomicU64::new);
-        Self { recorded, known, presumed: Arc::default(), changed: watch::Sender::new(()) }
+        Self {
+            recorded,
+            known,
+            presumed: Arc::default(),
+            changed: watch::Sender::new(()),
+            stays_incomplete: AtomicBool::new(false),
+        }
     }
 }
 
@@ -40,6 +48,10 @@ impl LogStart {
     /// The change that records what a majority has decided before the log could.
     pub(super) fn unrecorded(&self) -> Option<Change> {
         Some(self.get()).filter(|position| *position > self.recorded()).map(Self::record)
+    }
+
+    pub(super) fn stays_incomplete(&self) -> bool {
+        self.stays_incomplete.load(Ordering::Relaxed)
     }
 
     pub(super) fn recorded(&self) -> u64 {

@@ -131,7 +131,11 @@ impl RaftReplica {
             Role::Learner if !status.is_standby(self.number) => Some("does not vote"),
             _ if status.may_not_vote || status.outcast.is_some() => Some("does not vote"),
             _ if self.integrity().standing.differs() => Some("has diverged from another replica"),
-            _ if self.missing_bytes() > 0 => Some("lacks the first segments of its group's log"),
+            _ if self.missing_bytes() > 0
+                && (status.role != Role::Follower || !self.log_start.stays_incomplete()) =>
+            {
+                Some("lacks the first segments of its group's log")
+            }
             Role::Learner if self.log.lag().behind.is_some_and(|lag| lag <= STANDBY_LAG_MAX) => None,
             Role::Learner => Some(CATCHING_UP),
             Role::Leader if status.ready && !self.log.has_lease() => Some("has no majority"),

@@ -57,6 +57,10 @@ async fn check(replica: &RaftReplica, backfill: &mut Backfill) -> Result<(), Ope
     // A leader that is incomplete may fail to record the start, and must fetch all the same.
     let decided = decide(replica, &reports, false).await;
     delete(replica).await?;
+    // Release 0.3.0 deletes most on the fullest disk, so an upgrade finds such replicas in a healthy group.
+    let is_dispensable = !is_recorded(replica) || reports.majority_holds(replica.log_start.get());
+    let stays = is_dispensable && reports.are_of_majority() && replica.missing_bytes() > pressure.room_bytes;
+    replica.log_start.stays_incomplete.store(stays, Ordering::Relaxed);
     if replica.missing_bytes() == 0 {
         backfill.discard(replica).await;
     } else if reports.first_held() < reports.own.held.start {

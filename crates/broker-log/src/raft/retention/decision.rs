@@ -143,6 +143,11 @@ impl Reports {
         self.all().any(|report| report.held.start.max(part.start) < report.held.end.min(part.end))
     }
 
+    /// Whether a majority of the voters has the log from this position on.
+    pub(super) fn majority_holds(&self, start: u64) -> bool {
+        self.of_voters.iter().filter(|report| report.held.start <= start).count() > self.voters / 2
+    }
+
     /// Before this position a majority has nothing left, and nothing can be fetched.
     pub(super) fn deleted_by_majority(&self) -> u64 {
         self.of_majority(|report| report.held.start).min(self.first_held())
