@@ -95,6 +95,11 @@ impl RaftLog {
         self.batcher.propose(EntryKind::Records, proposal);
     }
 
+    /// The same for records that retention waits for. A disk without space for the next segment takes them while they fit.
+    pub fn propose_to_free_space(&self, proposal: Proposal) {
+        self.batcher.propose_to_free_space(proposal);
+    }
+
     /// Proposes one system command, an entry of its own.
     pub fn propose_system(&self, command: &[u8], ticket: Box<dyn Ticket>) {
         let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };

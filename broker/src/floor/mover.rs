@@ -120,7 +120,7 @@ impl Mover {
     async fn clear(&mut self, held: HeldBack) -> Result<(), Stays> {
         let MoverParts { writer, delays, timers, transactions, pop, .. } = &*self.parts;
         let store = &writer.store;
-        let is_stuck = !store.admits(Admission::Delivery);
+        let is_stuck = !store.admits(Admission::Delivery) || store.is_running_out();
         self.stuck_at = is_stuck.then(|| self.stuck_at.unwrap_or_else(|| store.commit_log_max()));
         let snapshot = timers.snapshot().await.map_err(BrokerError::from)?.map(|(_, snapshot)| snapshot);
         let (parts, stuck_at) = (Arc::clone(&self.parts), self.stuck_at);
@@ -200,7 +200,7 @@ impl MoverParts {
                 waiting: &waiting,
                 segment_bytes,
                 wanted: wanted as usize,
-                room: figures.disk_available + segment_bytes - figures.commit_log_max % segment_bytes,
+                room: figures.disk_available + store.unwritten_bytes(),
                 is_stuck: stuck_at.is_some_and(|end| start < end),
             }))
         };

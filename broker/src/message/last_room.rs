@@ -53,10 +53,13 @@ impl LastRoom {
     }
 }
 
-/// Whether the disk is fuller than this percentage, and waiting messages may need what is left.
+/// Whether the disk is fuller than this percentage or takes no further segment, and waiting messages may need what is left.
 fn is_above(store: &MessageStore, percent: f64) -> bool {
     let may_wait =
         [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF].iter().any(|name| store.has_topic(name));
+    if store.is_running_out() {
+        return may_wait || store.held_back().is_some();
+    }
     may_wait
         && store.figures().is_ok_and(|figures| {
             figures.commit_log_disk_ratio * 100.0 > percent

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::Broker;
-use disk::{MemDisk, Segments};
+use disk::{Disk, MemDisk, Segments};
 use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, topic};
 use store::MessageStore;
@@ -300,6 +300,74 @@ async fn a_burst_between_two_checks_of_the_disk_leaves_room_for_a_move() {
     pass(300).await;
     assert_eq!(all(&client, "Levels").await, ["level"]);
     stop(broker).await;
+}
+
+/// Lets another program leave so many bytes of a disk, and sends until the log takes no more.
+async fn exhaust(client: &Client, disks: &[&MemDisk], free_bytes: u64, body_bytes: usize) {
+    for disk in disks {
+        disk.set_capacity(Some(disk.space("/".as_ref()).expect("measured").used + free_bytes));
+    }
+    while client.call(send_request("Other", 0, &"x".repeat(body_bytes), "")).await.code == 0 {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_with_less_than_a_free_segment_frees_itself_although_messages_wait_in_the_oldest() {
+    for free_bytes in [0, SEGMENT * 9 / 10] {
+        let mut world = World::new();
+        let disk = MemDisk::with_clock(Arc::clone(world.runtime.clock()));
+        world.disk = Arc::new(disk.clone());
+        let broker = world.start(&[&KEYS[..], &[KEPT, ("diskSpaceCleanForciblyRatio", "85")]].concat()).await;
+        let client = world.client();
+        let halves = send_each_kind(&client, world.in_ms(0)).await;
+        fill(&client, &broker.parts().store, 20).await;
+        exhaust(&client, &[&disk], free_bytes, 3_000).await;
+        pass(30).await;
+        client.send("Other", 0, "accepted", "").await;
+        expect_each_kind(&client, &halves).await;
+        stop(broker).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_with_less_than_a_free_segment_frees_itself_although_messages_wait_in_the_oldest() {
+    for free_bytes in [0, 2 << 20] {
+        let keys = [("mappedFileSizeCommitLog", "5246976"), ("diskSpaceCleanForciblyRatio", "85")];
+        let trio = Trio::start(&[&KEYS[3..], &keys].concat()).await;
+        let leader = trio.leader().await;
+        let client = trio.client(leader);
+        let halves = send_each_kind(&client, trio.now_ms()).await;
+        fill(&client, &trio.running(leader).broker.parts().store, 4).await;
+        exhaust(&client, &[0, 1, 2].map(|number| trio.disk(number)), free_bytes, 200_000).await;
+        pass(30).await;
+        client.send("Other", 0, "accepted", "").await;
+        expect_each_kind(&client, &halves).await;
+        trio.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_of_fifteen_segments_full_of_timers_that_are_all_due_delivers_them_and_recovers() {
+    let mut world = world_with_disk_of(60);
+    let keys = [
+        KEPT,
+        ("diskSpaceCleanForciblyRatio", "85"),
+        ("diskSpaceWarningLevelRatio", "90"),
+        ("mappedFileSizeCommitLog", "1048576"),
+    ];
+    let broker = world.start(&[&KEYS[..], &keys].concat()).await;
+    let (client, timer) = (world.client(), format!("TIMER_DELIVER_MS\u{1}{}\u{2}", world.in_ms(100_000)));
+    let mut count = 0;
+    while client.call(send_request("Later", 0, &"x".repeat(30_000), &timer)).await.code == 0 {
+        count += 1;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(count > 30, "{count}");
+    pass(200).await;
+    assert_eq!(broker.parts().store.max_offset("Later", 0), count);
+    client.send("Later", 0, "x", "").await;
+    world.kill(broker).await;
 }
 
 #[tokio::test(start_paused = true)]

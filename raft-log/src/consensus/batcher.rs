@@ -13,6 +13,7 @@ use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::consensus::tail_claims::TailClaims;
 use crate::consensus::types::{LeaderId, RaftHandle, Respond, Types};
 use crate::error::ProposeError;
 use crate::membership::replica::Replica;
@@ -41,6 +42,7 @@ pub(crate) struct Batcher {
     leader: AtomicU64,
     is_stopping: AtomicBool,
     wake: Notify,
+    tail_claims: TailClaims,
     replica: Arc<Replica>,
 }
 
@@ -143,6 +145,7 @@ impl Batcher {
             leader: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
             wake: Notify::new(),
+            tail_claims: TailClaims::default(),
             replica,
         }
     }
@@ -169,7 +172,7 @@ impl Batcher {
 
     /// Queues a proposal; its ticket gets every outcome, a refusal included.
     pub(crate) fn propose(&self, kind: EntryKind, proposal: Proposal) {
-        match self.admit(kind, proposal.records.len()) {
+        match self.admit(proposal.records.len(), kind == EntryKind::System) {
             Ok(term) => self.enqueue(term, kind, proposal),
             Err(reason) => proposal.ticket.done(Err(reason)),
         }
@@ -177,14 +180,23 @@ impl Batcher {
 
     /// The same for a proposal that is valid only in this term.
     pub(crate) fn propose_in(&self, term: u64, kind: EntryKind, proposal: Proposal) {
-        match self.admit(kind, proposal.records.len()) {
+        match self.admit(proposal.records.len(), kind == EntryKind::System) {
             Ok(_) => self.enqueue(term, kind, proposal),
             Err(reason) => proposal.ticket.done(Err(reason)),
         }
     }
 
+    /// The same for records that may use the rest of the last segment on a full disk.
+    pub(crate) fn propose_to_free_space(&self, proposal: Proposal) {
+        let proposal = self.tail_claims.claim(proposal);
+        match self.admit(proposal.records.len(), true) {
+            Ok(term) => self.enqueue(term, EntryKind::Records, proposal),
+            Err(reason) => proposal.ticket.done(Err(reason)),
+        }
+    }
+
     /// Whether this node takes a proposal of this size now, and in which term.
-    fn admit(&self, kind: EntryKind, bytes: usize) -> Result<u64, ProposeError> {
+    fn admit(&self, bytes: usize, may_use_tail: bool) -> Result<u64, ProposeError> {
         let term = self.term.load(Ordering::Acquire);
         if bytes > self.limits.proposal_bytes_max {
             Err(ProposeError::TooLarge { bytes, bytes_max: self.limits.proposal_bytes_max })
@@ -192,7 +204,7 @@ impl Batcher {
             Err(ProposeError::Stopping)
         } else if term == 0 {
             Err(self.not_leader())
-        } else if !(self.replica.background.has_room() || (kind == EntryKind::System && self.fits(bytes))) {
+        } else if !(self.replica.background.has_room() || (may_use_tail && self.fits(bytes))) {
             Err(ProposeError::DiskFull)
         } else {
             Ok(term)
@@ -203,6 +215,8 @@ impl Batcher {
     /// it may need one, such as the record of an upload, before it can delete anything.
     fn fits(&self, bytes: usize) -> bool {
         let segments = self.replica.log.segments();
+        // The claims include the records themselves.
+        let bytes = bytes.max(self.tail_claims.bytes());
         self.replica.log.end() + bytes as u64 + segments.segment_bytes() / 16 <= segments.end()
     }
 
@@ -452,7 +466,7 @@ mod tests {
     #[test]
     fn a_proposal_whose_thread_lost_its_core_does_not_get_into_a_later_term() {
         let batcher = batcher();
-        let term = batcher.admit(EntryKind::Records, 10).unwrap();
+        let term = batcher.admit(10, false).unwrap();
         // Node 2 leads for a while, and then this one again.
         batcher.set_term(None, Some(2));
         batcher.set_term(Some(3), Some(1));

@@ -22,4 +22,5 @@ pub(crate) mod peer_server;
 pub(crate) mod role_watch;
 pub(crate) mod sink;
 pub(crate) mod state_machine;
+mod tail_claims;
 pub(crate) mod types;

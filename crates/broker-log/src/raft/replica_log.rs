@@ -145,8 +145,9 @@ impl BrokerLog for RaftReplica {
             self.store.count_refused();
             return append.done.appended(Err(LogError::DiskFull));
         }
+        let is_move = append.admission == store::Admission::Move;
         if let Some(proposal) = stamper::proposal(append, &self.in_flight, &self.store, self.runtime.now()) {
-            self.log.propose(proposal);
+            if is_move { self.log.propose_to_free_space(proposal) } else { self.log.propose(proposal) }
         }
     }
 

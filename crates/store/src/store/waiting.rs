@@ -49,6 +49,19 @@ impl MessageStore {
     fn has_room_for_deliveries(&self) -> bool {
         let limit = f64::from(self.state.retention.read().used_percent_refused).midpoint(100.0);
         self.maintenance.fuller_space().is_ok_and(|space| space.used_ratio() * 100.0 <= limit)
+            && !self.is_running_out()
+    }
+
+    /// The bytes that are left in the segment files.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.state.segments.end().saturating_sub(self.commit_log_max())
+    }
+
+    /// Whether the log has less than half a segment left, and the disk has no space for another one.
+    pub fn is_running_out(&self) -> bool {
+        let size = self.segment_bytes();
+        self.unwritten_bytes() < size / 2
+            && self.maintenance.space_of_log().is_ok_and(|space| space.total > 0 && space.available < size)
     }
 
     /// Why no append of this kind is taken now.
