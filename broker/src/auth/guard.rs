@@ -11,8 +11,8 @@ use auth::{
     ACCESS_KEY, Acl, Action, Actions, Attempts, AuthError, Permission, Proof, Requested, SigningKey, User,
     permission, requested, stored_message, topic_requested,
 };
-use protocol::RequestCode;
 use protocol::header::TrustedLinkHeader;
+use protocol::{RequestCode, own_fields};
 use runtime::Runtime;
 
 use super::account_files::AccountFiles;
@@ -167,7 +167,7 @@ impl AuthGuard {
         if self.parts.accounts.is_some() { BrokerError::Account(error) } else { BrokerError::Auth(error) }
     }
 
-    /// Whether the request comes from this machine, or from a broker of the cluster, which has signed it.
+    /// Whether the request comes from this machine, or from a broker of the cluster.
     fn is_near(&self, code: RequestCode, request: &Request) -> bool {
         let host = request.caller.address().ip().to_canonical();
         let own = request.caller.channel().local().map(|own| own.to_canonical());
@@ -176,7 +176,12 @@ impl AuthGuard {
             let name = request.command.ext_fields.get(ACCESS_KEY);
             needs_signature && name.is_some_and(|name| self.inner_called(name).is_some())
         };
-        host.is_loopback() || Some(host) == own || is_inner()
+        // Replicas ask each other for their producers, and sign nothing where there are no users.
+        let is_of_replica = self.is_replica
+            && !self.keys.is_closed()
+            && matches!(code, RequestCode::GetProducerConnectionList | RequestCode::GetAllProducerInfo)
+            && request.command.ext_fields.contains(own_fields::OWN_CLIENTS);
+        host.is_loopback() || Some(host) == own || is_of_replica || is_inner()
     }
 
     /// Checks whether the sender may make this request.

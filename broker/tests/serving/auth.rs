@@ -146,3 +146,15 @@ async fn administration_can_be_closed_to_other_machines() {
     }
     broker.stop().await.expect("stopped");
 }
+
+#[tokio::test(start_paused = true)]
+async fn closed_administration_leaves_replicas_their_questions_to_each_other() {
+    let trio = crate::trio::Trio::start(&[("localAdminOnly", "true")]).await;
+    let client = trio.client(trio.leader().await);
+    let of_replica =
+        |code| RemotingCommand::request(code).with_ext(protocol::own_fields::OWN_CLIENTS, "true");
+    assert_eq!(client.call(of_replica(RequestCode::GetAllProducerInfo)).await.code, 0);
+    assert_eq!(client.call(RemotingCommand::request(RequestCode::GetAllProducerInfo)).await.code, 16);
+    assert_eq!(client.call(of_replica(RequestCode::UpdateBrokerConfig)).await.code, 16);
+    trio.stop().await;
+}

@@ -268,6 +268,7 @@ pub fn is_administration(code: RequestCode) -> bool {
             | Code::TakeTransactionChecks
             | Code::UploadSegment
             | Code::GetTieredCatalog
+            | Code::GetAllLiteGroups
     );
     match permission(code) {
         Permission::Cluster(_) => !is_between_servers,

@@ -62,6 +62,7 @@ fn administration_is_what_clients_and_brokers_never_ask_for() {
         Code::HeartBeat,
         Code::RegisterBroker,
         Code::GetAllTopicConfig,
+        Code::GetAllLiteGroups,
         Code::GetMaxOffset,
         Code::GetRouteInfoByTopic,
     ] {
