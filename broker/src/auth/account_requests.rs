@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use auth::Account;
-use protocol::body::{Body, DataVersion, GetBrokerClusterAclConfigResponseBody, PlainAccessConfig};
+use protocol::body::{Body, DataVersion, PlainAccessConfig};
 use protocol::header::{
     CreateAccessConfigRequestHeader, DeleteAccessConfigRequestHeader, GetBrokerAclConfigResponseHeader,
     UpdateGlobalWhiteAddrsConfigRequestHeader,
@@ -126,10 +126,5 @@ fn versions(requests: &Requests, _request: &Request) -> Answer {
 
 /// Only an administrator's account gets here. The answer contains the secrets, as in RocketMQ.
 fn all(requests: &Requests, _request: &Request) -> Answer {
-    let current = files(requests, GET_INSTEAD)?.current();
-    let body = GetBrokerClusterAclConfigResponseBody {
-        global_white_addrs: current.white_list(),
-        plain_access_configs: current.accounts().map(|account| account.config().clone()).collect(),
-    };
-    Ok(success().with_body(body.encode()))
+    Ok(success().with_body(files(requests, GET_INSTEAD)?.current().listed().encode()))
 }

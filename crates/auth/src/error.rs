@@ -2,6 +2,15 @@
 
 use std::net::IpAddr;
 
+use protocol::{RemotingCommand, ResponseCode};
+
+/// Whether a broker has refused the sender of a request. One with the accounts of RocketMQ 4 has no response code for that, and names
+/// its exception in the remark.
+pub fn is_refusal(response: &RemotingCommand) -> bool {
+    ResponseCode::NoPermission == response.code
+        || response.remark.as_deref().is_some_and(|remark| remark.contains(".AclException"))
+}
+
 /// The refusals. Their texts are RocketMQ's, because users and tools look for them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts say it, and the fields are the names in them")]

@@ -4,6 +4,7 @@
 //! accounts, even where its source surprises; `interop` compares both with RocketMQ itself. Always true: secrets are compared
 //! in constant time, and no error and no `Debug` shows one.
 
+mod account_changes;
 mod action;
 mod attempts;
 mod error;
@@ -19,9 +20,10 @@ mod tools_file;
 mod user;
 mod yaml;
 
+pub use account_changes::account_changes;
 pub use action::{Action, Actions};
 pub use attempts::Attempts;
-pub use error::AuthError;
+pub use error::{AuthError, is_refusal};
 pub use hosts::{HostPattern, HostRange};
 pub use permission::{Permission, StoredMessage, is_administration, permission, stored_message};
 pub use plain::{Account, PlainAcl, Right, check_rights};

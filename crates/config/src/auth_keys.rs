@@ -113,7 +113,7 @@ impl AuthKeys {
             (
                 !self.is_closed() || !has_peers || !inner.trim().is_empty(),
                 "innerClientAuthenticationCredentials",
-                "credentials, because slaves and replicas must authenticate when authentication is on",
+                r#"credentials as {"accessKey":"…","secretKey":"…"}, the same on every broker, because they must authenticate to each other"#,
             ),
             (
                 !self.authorization_enabled || self.authentication_enabled,

@@ -120,9 +120,7 @@ pub fn blockers(keys: &Properties, version: Option<&str>) -> Vec<String> {
         })
     };
     let mut found: Vec<String> = BLOCKERS.into_iter().filter_map(blocker).collect();
-    let numbers = version.unwrap_or_default().trim_start_matches('V').split('_');
-    let numbers: Vec<u32> = numbers.map_while(|number| number.parse().ok()).collect();
-    if is("aclEnable", "true") && numbers[..] >= WITHOUT_ACCOUNTS[..] {
+    if is("aclEnable", "true") && ignores_accounts(version) {
         found.push(
             "aclEnable=true is ignored by this release of RocketMQ, and Trireme would demand the accounts of plain_acl.yml: set it \
              to false"
@@ -130,6 +128,12 @@ pub fn blockers(keys: &Properties, version: Option<&str>) -> Vec<String> {
         );
     }
     found
+}
+
+/// Whether the RocketMQ broker with this `brokerVersionDesc` is known to ignore `aclEnable`.
+pub(crate) fn ignores_accounts(version: Option<&str>) -> bool {
+    let numbers = version.unwrap_or_default().trim_start_matches('V').split('_');
+    numbers.map_while(|number| number.parse::<u32>().ok()).ge(WITHOUT_ACCOUNTS)
 }
 
 /// What an operator does about a key of `PROMISES` whose value ends the start.

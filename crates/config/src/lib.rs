@@ -12,6 +12,7 @@ mod inert;
 pub mod json_file;
 mod live;
 mod load;
+pub mod moving;
 mod peers;
 pub mod queue_mapping;
 mod raft_keys;
@@ -21,6 +22,7 @@ mod store_keys;
 mod tiered_keys;
 pub mod topic_attributes;
 
+pub use auth::is_refusal;
 pub use auth_keys::{AuthKeys, USERS_OF_PROXY};
 pub use broker_keys::{BrokerKeys, DefaultMessageType, MetricsExporter, RequestMode};
 pub use delay_levels::{DEFAULT_LEVELS, DelayLevelError, DelayLevels};

@@ -340,7 +340,9 @@ fn check<'a>(binding: Binding<'a>, config: &Config, changes: &Properties) -> Bin
     for wrong in config.tls.wrong().into_iter().chain(config.tiered.wrong()) {
         binding = binding.check(false, &wrong.key, wrong.value, &wrong.allowed);
     }
-    for (key, allowed) in config.auth.wrong(config.raft.enabled || config.is_slave()) {
+    // A master with the accounts of RocketMQ 4 may have its slave in the white list.
+    let must_sign = config.raft.enabled || (config.is_slave() && config.auth.authentication_enabled);
+    for (key, allowed) in config.auth.wrong(must_sign) {
         let shown = config.auth.get(key).unwrap_or_default();
         binding = binding.check(false, key, shown, allowed);
     }

@@ -1,5 +1,6 @@
 //! The keys of a RocketMQ broker, judged by the tables with which Trireme's broker reads its file. Pure.
 
+use config::moving::ROCKETMQ_DEFAULTS;
 use config::{Config, PROMISES};
 use daemon::{DaemonError, Properties};
 
@@ -8,7 +9,6 @@ use super::finding::{Finding, Level};
 use super::mode::Mode;
 use crate::text;
 
-const ROCKETMQ_DEFAULTS: &str = include_str!("rocketmq_defaults.txt");
 const LIGHT_QUEUES: &str = "enableLmq=true: Trireme serves light message queues, but takes over neither RocketMQ's nor the \
                             offsets in lmqConsumerOffset.json, and refuses a store that has any";
 const TIERED: &str = "messageStorePlugIn: Trireme has tiered storage in a format of its own, does not take over what RocketMQ \

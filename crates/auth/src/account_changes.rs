@@ -1,0 +1,43 @@
+//! Compares the accounts of two brokers, one of which is to replace the other.
+
+use std::collections::BTreeSet;
+
+use protocol::body::{GetBrokerClusterAclConfigResponseBody as Accounts, PlainAccessConfig};
+
+use crate::plain::{PlainAcl, Right};
+
+impl PlainAcl {
+    /// The accounts and the white list, as a broker reports them.
+    pub fn listed(&self) -> Accounts {
+        Accounts {
+            global_white_addrs: self.white_list(),
+            plain_access_configs: self.accounts().map(|account| account.config().clone()).collect(),
+        }
+    }
+}
+
+/// Names each account and each entry of the white list that only one side has, or that differs.
+pub fn account_changes(one: &Accounts, other: &Accounts) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for (one, other) in [(one, other), (other, one)] {
+        let hosts = one.global_white_addrs.iter().filter(|host| !other.global_white_addrs.contains(host));
+        names.extend(hosts.map(|host| format!("white list entry {host}")));
+        for PlainAccessConfig { access_key, .. } in &one.plain_access_configs {
+            if meaning(one, access_key) != meaning(other, access_key) {
+                names.insert(format!("account {access_key}"));
+            }
+        }
+    }
+    names
+}
+
+/// What the first account of this name allows. An absent value and an empty one mean the same.
+fn meaning<'a>(accounts: &'a Accounts, name: &str) -> Option<impl PartialEq + use<'a>> {
+    let account = accounts.plain_access_configs.iter().find(|account| account.access_key == name)?;
+    let defaults = [&account.default_topic_perm, &account.default_group_perm]
+        .map(|right| Right::parse(right.as_deref().unwrap_or_default()));
+    let rights = [&account.topic_perms, &account.group_perms]
+        .map(|lines| lines.iter().flatten().collect::<BTreeSet<_>>());
+    let hosts = account.white_remote_address.as_deref().unwrap_or_default().trim();
+    Some((account.secret_key.reveal(), account.admin, hosts, defaults, rights))
+}
