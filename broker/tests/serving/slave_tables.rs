@@ -1,10 +1,12 @@
-//! What a slave takes from the tables of its master, when masters answer late or change.
+//! What a slave takes from the tables of its master, when masters answer late, refuse it or change.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use broker::{Broker, Config, Start};
+use daemon::Properties;
 use parking_lot::Mutex;
 use protocol::body::{Body, KVTable, MessageQueue, TopicConfig, TopicConfigAndMappingSerializeWrapper};
 use protocol::body::{TopicOffset, TopicStatsTable};
@@ -16,6 +18,7 @@ use remoting::{Connection, Handler, Server, ServerConfig};
 
 use crate::popping::pass;
 use crate::simulated::World;
+use crate::support::{Client, send_request};
 
 const SLAVE: [(&str, &str); 3] =
     [("brokerRole", "SLAVE"), ("brokerId", "1"), ("namesrvAddr", "10.0.0.9:9876")];
@@ -252,4 +255,94 @@ async fn a_slave_rewinds_an_offset_that_its_master_has_deleted() {
     pass(Duration::from_secs(30)).await;
     assert_eq!(world.client().offset("G", "T", Some(false)).await.1, Some(0));
     slave.stop().await.expect("it stops");
+}
+
+/// A broker on another machine than the slave, and a client on that machine.
+async fn real_master(world: &World, host: &str, more: &[(&str, &str)]) -> (Broker, Client) {
+    let root = format!("/{host}");
+    let own = [("storePathRootDir", &*root), ("brokerIP1", host), ("mappedFileSizeCommitLog", "65536")];
+    let keys: Properties = own.iter().chain(more).copied().collect();
+    let network = world.host(host.parse().expect("a host"));
+    let client = Client::on(network.clone(), &format!("{host}:10911"));
+    let (disk, runtime) = (Arc::clone(&world.disk), world.runtime.clone());
+    let start = Start { disk, runtime, network, ..Start::new(Config::parse(&keys).expect("valid").0) };
+    (Broker::start(start).await.expect("a broker"), client)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slave_neither_copies_nor_acknowledges_the_log_of_another_broker() {
+    let misled = [&SLAVE[..], &[("haMasterAddress", "10.0.0.6:10912")]].concat();
+    // The messages of its own master: those that the slave has copied, and those after them.
+    for (copied, later) in [(0, 0), (0, 2), (2, 0), (2, 2)] {
+        let world = World::new();
+        let _names = listen(&world, "10.0.0.9:9876", Arc::new(Names { master: Mutex::new("10.0.0.5") }));
+        let (own, at_own) = real_master(&world, "10.0.0.5", &[]).await;
+        let (_other, at_other) = real_master(&world, "10.0.0.6", &[("brokerRole", "SYNC_MASTER")]).await;
+        let slave = world.start(&SLAVE).await;
+        for _ in 0..copied {
+            at_own.send("T", 0, "own", "").await;
+        }
+        pass(Duration::from_secs(5)).await;
+        slave.stop().await.expect("it stops");
+        let end = own.parts().store.commit_log_max();
+        for _ in 0..later {
+            at_own.send("T", 0, "own", "").await;
+        }
+        let slave = world.start(&misled).await;
+        // With messages of one size, the records of both logs begin at the same positions.
+        for _ in 0..30 {
+            assert_ne!(at_other.call(send_request("T", 0, "its", "")).await.code, 0, "{copied} {later}");
+            pass(Duration::from_secs(1)).await;
+        }
+        assert!(slave.parts().masters_refused() > 0);
+        assert_eq!(slave.parts().store.commit_log_max(), end, "{copied} {later}");
+        slave.stop().await.expect("it stops");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slave_leaves_another_broker_once_its_master_responds_and_after_each_restart() {
+    let world = World::new();
+    let misled = [&SLAVE[..], &[("haMasterAddress", "10.0.0.6:10912")]].concat();
+    let _names = listen(&world, "10.0.0.9:9876", Arc::new(Names { master: Mutex::new("10.0.0.5") }));
+    let (_other, at_other) = real_master(&world, "10.0.0.6", &[("brokerRole", "SYNC_MASTER")]).await;
+    let is_acknowledged = async || {
+        pass(Duration::from_secs(15)).await;
+        at_other.call(send_request("T", 0, "another", "")).await.code == 0
+    };
+    let slave = world.start(&misled).await;
+    is_acknowledged().await;
+    assert!(is_acknowledged().await, "a master that cannot be asked is followed");
+    let (_own, at_own) = real_master(&world, "10.0.0.5", &[]).await;
+    at_own.send("T", 0, &"own".repeat(1_000), "").await;
+    assert!(!is_acknowledged().await);
+    slave.stop().await.expect("it stops");
+    let slave = world.start(&misled).await;
+    assert!(!is_acknowledged().await);
+    slave.stop().await.expect("it stops");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slave_needs_no_credentials_for_a_master_that_has_it_in_the_white_list() {
+    for (hosts, has_tables) in [("10.0.0.*", true), ("10.0.0.5", false)] {
+        let world = World::new();
+        let file = format!("globalWhiteRemoteAddresses:\n- {hosts}\n");
+        world.disk.create_dir_all("/conf".as_ref()).expect("created");
+        disk::replace_file(&*world.disk, "/conf/acl.yml".as_ref(), file.as_bytes()).expect("written");
+        let keys = [("aclEnable", "true"), ("plainAclFile", "/conf/acl.yml")];
+        let _names = listen(&world, "10.0.0.9:9876", Arc::new(Names { master: Mutex::new("10.0.0.5") }));
+        let (_master, client) = real_master(&world, "10.0.0.5", &keys).await;
+        // In the second round the slave has a message to ask about: a refusal must not pass for another log.
+        for count in 1..=2 {
+            client.send("T", 0, "body", "").await;
+            let slave = world.start(&[&SLAVE[..], &keys].concat()).await;
+            pass(Duration::from_secs(30)).await;
+            let parts = slave.parts();
+            assert_eq!(
+                (parts.store.max_offset("T", 0), parts.topics.get("T").is_some()),
+                (count, has_tables)
+            );
+            slave.stop().await.expect("it stops");
+        }
+    }
 }

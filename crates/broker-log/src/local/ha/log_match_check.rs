@@ -5,13 +5,18 @@
 //! requests the master's message at the position of its own last one, with the request that clients use (33), and compares. Every
 //! message carries its position and its time, so logs that diverged anywhere differ there. A master that does not answer the
 //! request is followed unchecked.
+//!
+//! Nor does the protocol say which broker sends the log, and a wrong `brokerIP2` leads to another one. So the slave asks its master
+//! in the same way for the first bytes that each connection brings.
 
 use bytes::Bytes;
+use protocol::body::{Body, KVTable};
 use protocol::header::ViewMessageRequestHeader;
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::RemotingClient;
 use runtime::Runtime;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use store::MessageStore;
@@ -28,6 +33,15 @@ const ADDRESS_WITHIN: Duration = Duration::from_secs(3);
 #[error("the master's log diverged from this slave's before {position}: this slave needs an empty store")]
 pub(crate) struct Parted {
     position: u64,
+}
+
+/// What a master says about a position of its log.
+pub(super) enum Shown {
+    Message(Bytes),
+    /// No readable message begins there.
+    Nothing,
+    /// It does not serve this request, or not to this slave.
+    Refused,
 }
 
 /// Compares logs.
@@ -58,7 +72,11 @@ impl LogMatchCheck {
             return Ok(false);
         };
         let Some((position, own)) = self.last_message().await else { return Ok(false) };
-        let Some(theirs) = self.ask(&master, position).await else { return Ok(false) };
+        // If it has no message there, its transfer shows the difference.
+        let Some(Shown::Message(theirs)) = message_at(&self.client, &master, position).await else {
+            tracing::info!(master, position, "the master does not show this slave's last message");
+            return Ok(false);
+        };
         match compare(&own, &theirs) {
             Compared::Same => Ok(true),
             Compared::Damaged => {
@@ -79,27 +97,46 @@ impl LogMatchCheck {
         read.inspect_err(|error| tracing::warn!(%error, "the last message cannot be read")).ok()?
     }
 
-    async fn ask(&self, master: &str, position: u64) -> Option<Bytes> {
-        let header = ViewMessageRequestHeader { offset: i64::try_from(position).ok()?, ..Default::default() };
-        let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
-        match self.client.call(master, request, ANSWER_WITHIN).await {
-            Ok(answer) if ResponseCode::Success == answer.code => Some(answer.body),
-            // It deleted the message, or has none there: its transfer shows the difference.
-            Ok(answer) => {
-                tracing::info!(
-                    master,
-                    position,
-                    answered = answer.code,
-                    "the master has no message at this position"
-                );
-                None
+    /// Whether bytes that arrived for a position come from another broker than the master; `None` while the master does not respond.
+    pub(super) async fn is_foreign(&self, position: u64, bytes: &[u8]) -> Option<bool> {
+        let master = self.address.borrow().clone()?;
+        match message_at(&self.client, &master, position).await? {
+            Shown::Message(theirs) => {
+                return Some(theirs.iter().zip(bytes).any(|(theirs, own)| theirs != own));
             }
-            Err(error) => {
-                tracing::info!(master, %error, "failed to fetch messages from the master for the comparison of the logs");
-                None
-            }
+            Shown::Refused => return Some(false),
+            Shown::Nothing => {}
         }
+        if log_range(&self.client, &master).await.is_some_and(|log| !log.contains(&position)) {
+            return Some(true);
+        }
+        // A master also sends fillers, damaged messages, and those that it has yet to dispatch. It then has the message before.
+        let is_intact = MessageView::parse(bytes).is_ok_and(|message| message.verify_crc().is_ok());
+        let Some((last, _)) = self.last_message().await.filter(|_| is_intact) else { return Some(false) };
+        Some(matches!(message_at(&self.client, &master, last).await?, Shown::Nothing))
     }
+}
+
+/// Asks a master for the message at a position; `None` if it does not respond, or cannot now.
+pub(super) async fn message_at(client: &RemotingClient, master: &str, position: u64) -> Option<Shown> {
+    let header = ViewMessageRequestHeader { offset: i64::try_from(position).ok()?, ..Default::default() };
+    let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
+    let response = client.call(master, request, ANSWER_WITHIN).await.ok()?;
+    match response.response_code() {
+        Some(ResponseCode::Success) => Some(Shown::Message(response.body)),
+        Some(ResponseCode::SystemError) if !config::is_refusal(&response) => Some(Shown::Nothing),
+        Some(ResponseCode::SystemBusy | ResponseCode::ServiceNotAvailable) => None,
+        _ => Some(Shown::Refused),
+    }
+}
+
+/// The offsets of a master's log, if it reports them.
+pub(super) async fn log_range(client: &RemotingClient, master: &str) -> Option<Range<u64>> {
+    let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
+    let response = client.call(master, request, ANSWER_WITHIN).await.ok()?;
+    let statistics = KVTable::decode(&response.body).ok()?.table;
+    let offset = |name: &str| statistics.get(name)?.parse::<u64>().ok();
+    Some(offset("commitLogMinOffset").unwrap_or(0)..offset("commitLogMaxOffset")?)
 }
 
 /// Whether two messages at the same position show that their logs have parted.

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use protocol::message::{RecordHead, record_head};
 use runtime::Clock;
 use tokio::io::AsyncReadExt;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::frame;
 use super::log::HaLog;
@@ -28,6 +28,11 @@ const READ_BYTES: usize = 256 * 1024;
 /// The slave tries a busy log again after this time, even without a notification: an earlier connection may keep it busy, and this
 /// one is not notified of that work's end.
 const BUSY_RETRY: Duration = Duration::from_millis(20);
+
+/// The wait after a connection has led to another broker. That one counts this slave as its own while it is connected.
+const OTHER_BROKER_RETRY: Duration = Duration::from_secs(10);
+const OTHER_BROKER: &str = "this address sends a log that is not the master's: correct brokerIP2 and haListenPort in the master's \
+    file, or haMasterAddress in this one. If this slave has copied that log before, empty its store";
 
 /// The limits that a slave observes.
 #[derive(Clone, Copy, Debug)]
@@ -115,6 +120,8 @@ pub(super) struct HaSlave {
     pub(super) log_match: LogMatchCheck,
     /// Whether `log_match` certainly asks the broker that this slave follows: both addresses came from the name servers.
     pub(super) asks_master: bool,
+    /// Whether the last log that was checked came from another broker than the master.
+    pub(super) met_other_broker: AtomicBool,
     pub(super) on_lost: OnLost,
     pub(super) network: Network,
     pub(super) clock: Arc<dyn Clock>,
@@ -148,19 +155,23 @@ impl HaSlave {
                 (self.on_lost)();
                 logged.clear();
             }
+            let retry = if self.met_other_broker.load(Ordering::Relaxed) {
+                OTHER_BROKER_RETRY
+            } else {
+                self.config.retry
+            };
             if let Err(error) = ended {
                 let error = error.to_string();
                 if logged != error {
                     tracing::warn!(
                         master = address,
                         error,
-                        "connection to master lost; retrying every {:?}",
-                        self.config.retry
+                        "connection to master lost; retrying every {retry:?}"
                     );
                     logged = error;
                 }
             }
-            let _ = tokio::time::timeout(self.config.retry, master.changed()).await;
+            let _ = tokio::time::timeout(retry, master.changed()).await;
         }
     }
 
@@ -177,11 +188,36 @@ impl HaSlave {
         tracing::info!(master = address, end, "replicating from master");
         *self.status.master.lock() = address.to_owned();
         self.status.connected.store(true, Ordering::Release);
+        let (check_later, unchecked) = oneshot::channel();
         tokio::select! {
             biased;
-            ended = self.receive(reading, end, is_same, &reports) => ended,
+            ended = self.check_when_possible(unchecked) => ended,
+            ended = self.receive(reading, end, is_same, &reports, check_later) => ended,
             ended = reports.run(self.config.heartbeat) => ended,
         }
+    }
+
+    /// Refuses bytes of another broker's log. Returns false if the master does not respond; its last response holds then.
+    async fn check_sender(&self, position: u64, bytes: &[u8]) -> std::io::Result<bool> {
+        let is_foreign = self.log_match.is_foreign(position, bytes).await;
+        if let Some(is_foreign) = is_foreign {
+            self.met_other_broker.store(is_foreign, Ordering::Relaxed);
+        }
+        if self.met_other_broker.load(Ordering::Relaxed) {
+            self.status.refused.fetch_add(1, Ordering::Relaxed);
+            return Err(std::io::Error::other(OTHER_BROKER));
+        }
+        Ok(is_foreign.is_some())
+    }
+
+    /// Repeats that check until the master responds, while the slave copies. Returns only a refusal.
+    async fn check_when_possible(&self, unchecked: oneshot::Receiver<(u64, Bytes)>) -> std::io::Result<()> {
+        if let Ok((position, bytes)) = unchecked.await {
+            while !self.check_sender(position, &bytes).await? {
+                tokio::time::sleep(self.config.heartbeat).await;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Waits until everything that was received before is as safe as the flush mode promises: the first report acknowledges it.
@@ -202,7 +238,10 @@ impl HaSlave {
         mut next: u64,
         is_same: bool,
         reports: &Arc<Reports>,
+        check_later: oneshot::Sender<(u64, Bytes)>,
     ) -> std::io::Result<()> {
+        // A master can only be asked about the position of a record.
+        let mut first_check = self.log.ends_whole().then_some(check_later);
         let mut is_first = !(is_same && self.asks_master) && self.log.ends_whole();
         let mut input = BytesMut::new();
         loop {
@@ -219,9 +258,15 @@ impl HaSlave {
             let taken = take_bodies(&mut input, &mut next, &mut is_first, &mut bodies);
             // The sound transfers before a broken one are kept.
             let bytes: usize = bodies.iter().map(Bytes::len).sum();
-            if bytes > 0 {
+            if let Some(first) = bodies.first() {
+                let position = next - bytes as u64;
+                if let Some(check_later) = first_check.take()
+                    && !self.check_sender(position, first).await?
+                {
+                    let _ = check_later.send((position, first.clone()));
+                }
                 self.status.received.fetch_add(bytes as u64, Ordering::Relaxed);
-                append(&*self.log, next - bytes as u64, bodies, reports).await?;
+                append(&*self.log, position, bodies, reports).await?;
             }
             taken?;
         }

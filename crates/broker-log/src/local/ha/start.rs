@@ -127,6 +127,7 @@ fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn H
         status: Arc::clone(&role.status),
         log_match,
         asks_master: !role.is_configured,
+        met_other_broker: false.into(),
         on_lost,
         network: local.network.clone(),
         clock: Arc::clone(local.runtime.clock()),

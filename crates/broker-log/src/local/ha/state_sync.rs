@@ -14,14 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use daemon::{Shutdown, Tasks};
-use protocol::body::KVTable;
-use protocol::header::ViewMessageRequestHeader;
-use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
 use remoting::{Connection, Handler, RemotingClient, RemotingError};
 use tokio::sync::watch;
 
-use super::log_match_check::have_parted;
+use super::log_match_check::{Shown, have_parted, log_range, message_at};
 use super::master_queue_ends::MasterQueueEnds;
 use crate::local::LocalLog;
 use crate::local::state_files::SyncedTable;
@@ -35,6 +32,9 @@ const RETRY: Duration = Duration::from_secs(1);
 const REACHED_YET: Duration = Duration::from_millis(100);
 /// How long one answer may take. Source: RocketMQ `BrokerOuterAPI.getAllTopicConfig`.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+const REFUSED: &str = "the master refuses this slave a table, which would be missing after a takeover: set \
+    innerClientAuthenticationCredentials to an account of the master, or add this host to its globalWhiteRemoteAddresses";
 
 /// Refuses all requests: a master sends its slaves none.
 #[derive(Debug)]
@@ -146,8 +146,8 @@ impl StateSync {
             }
         }
         if !tables.is_empty() {
-            // The end is fetched after the tables, so they cannot refer to messages beyond it.
-            let until = self.log_end(master).await;
+            // The end is fetched after the tables, so they cannot refer to messages beyond it. Without one they do not wait.
+            let until = log_range(&self.client, master).await.map_or(0, |log| log.end);
             *fetched = Some(Fetched { master: master.to_owned(), until, tables });
         }
         if is_whole {
@@ -211,16 +211,11 @@ impl StateSync {
         let store = Arc::clone(&self.log.store);
         let last = self.log.runtime.blocking(move || store.last_message()).await;
         let Ok(Some((position, own))) = last else { return Ok(false) };
-        let offset = i64::try_from(position).unwrap_or(i64::MAX);
-        let header = ViewMessageRequestHeader { offset, ..Default::default() };
-        let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
-        let answer = self.client.call(master, request, ANSWER_WITHIN).await.map_err(|_| Missing)?;
-        match answer.response_code() {
-            Some(ResponseCode::Success) => Ok(have_parted(&own, &answer.body)),
-            Some(ResponseCode::SystemError) => Ok(true),
-            Some(ResponseCode::SystemBusy | ResponseCode::ServiceNotAvailable) => Err(Missing),
-            _ => Ok(false),
-        }
+        Ok(match message_at(&self.client, master, position).await.ok_or(Missing)? {
+            Shown::Message(theirs) => have_parted(&own, &theirs),
+            Shown::Nothing => true,
+            Shown::Refused => false,
+        })
     }
 
     /// Adopts the tables that refer to the log, once this slave's log has reached their position. Never returns.
@@ -233,25 +228,6 @@ impl StateSync {
             self.adopt(table, text).await;
         }
         std::future::pending().await
-    }
-
-    /// The end of the master's log; 0 when the master does not report it.
-    async fn log_end(&self, master: &str) -> u64 {
-        let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-        let end = match self.client.call(master, request, ANSWER_WITHIN).await {
-            Ok(answer) if ResponseCode::Success == answer.code => {
-                let info = KVTable::from_json(&answer.body).ok();
-                info.and_then(|info| info.table.get("commitLogMaxOffset")?.parse().ok())
-            }
-            Ok(_) | Err(_) => None,
-        };
-        if end.is_none() {
-            tracing::debug!(
-                master,
-                "the master does not report its max offset; applying its tables without waiting for the log"
-            );
-        }
-        end.unwrap_or(0)
     }
 
     /// The text of a table; `None` when the table is optional and the master lacks it.
@@ -267,8 +243,13 @@ impl StateSync {
             Ok(_) if is_optional => Ok(None),
             Ok(answer) => {
                 if is_news {
+                    let what = if config::is_refusal(&answer) {
+                        REFUSED
+                    } else {
+                        "the master does not serve this table"
+                    };
                     let (answered, remark) = (answer.code, answer.remark.unwrap_or_default());
-                    tracing::warn!(master, ?code, answered, remark, "the master does not serve this table");
+                    tracing::warn!(master, ?code, answered, remark, "{what}");
                 }
                 Err(Missing)
             }
