@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Credentials;
+use auth::{Account, Credentials};
 use clap::Parser;
 use daemon::command::{self, say};
 use daemon::tls::TlsFiles;
@@ -16,6 +16,7 @@ use import::{Comparison, Host, Import, LogPosition, Rehearsal, Settings};
 use protocol::RemotingCommand;
 use remoting::{ClientConfig, NoRequests, RemotingClient};
 
+use crate::auth::AccountFiles;
 use crate::broker::Start;
 use crate::config::Config;
 use crate::error::BrokerError;
@@ -29,7 +30,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// The time between two passes of `--follow`.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Write a new store from that of a RocketMQ broker in DLedger mode, in controller mode, or with RocksDB.
+/// Write a new store from that of a RocketMQ broker: a master, a DLedger replica, in controller mode, or with RocksDB.
 ///
 /// The old store is only read. Beside a running broker the command copies what is settled, and rehearses the move: it ends with
 /// "ready", or with what would be lost. After the broker has stopped it copies the rest, compares again, and finishes.
@@ -46,11 +47,11 @@ struct Arguments {
     /// Keep copying until the RocketMQ broker stops. Then run the command again without this option.
     #[arg(long)]
     follow: bool,
-    /// On the other replicas: check that this log is not newer than the imported one, and create an empty store.
+    /// On the slaves or other replicas: check that this log is not newer than the imported one, and create an empty store.
     #[arg(long, value_name = "term:offset", conflicts_with = "follow")]
     join: Option<LogPosition>,
-    /// File with accessKey and secretKey of a super user of RocketMQ, in the form of conf/tools.yml. [default: initAuthenticationUser, or
-    /// else innerClientAuthenticationCredentials]
+    /// File with accessKey and secretKey of a super user of RocketMQ, in the form of conf/tools.yml. [default: with aclEnable an admin
+    /// account of plain_acl.yml, or else initAuthenticationUser, or else innerClientAuthenticationCredentials]
     #[arg(long, value_name = "file", value_parser = read_credentials)]
     credentials: Option<Credentials>,
 }
@@ -69,7 +70,19 @@ fn import(arguments: &Arguments) -> Result<(), BrokerError> {
         .auth
         .init_user()
         .and_then(|user| Some(Credentials::new(user.username, user.password?.reveal())));
-    let credentials = arguments.credentials.clone().or(first_user).or_else(|| config.auth.credentials());
+    let admin_account = || {
+        let path = config.auth.acl_enable.then(|| config.auth.plain_acl_path())?;
+        // The rehearsal reports a file that cannot be read.
+        let accounts = AccountFiles::open(Arc::clone(&disk), path, runtime.clone()).ok()?.current();
+        let admin = accounts.accounts().map(Account::config).find(|account| account.admin)?;
+        Some(Credentials::new(admin.access_key.clone(), admin.secret_key.reveal()))
+    };
+    let credentials = arguments
+        .credentials
+        .clone()
+        .or_else(admin_account)
+        .or(first_user)
+        .or_else(|| config.auth.credentials());
     let client = ClientConfig { credentials, connect_timeout: CONNECT_WITHIN, ..ClientConfig::default() };
     let network = TlsFiles::open(&config.tls)?.over(&network);
     let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();

@@ -4,6 +4,7 @@
 //! Always true: no configured port is bound, no service runs and nothing registers. Messages are compared by their positions in the log, which
 //! an import keeps, and RocketMQ's side is read by RocketMQ's rules.
 
+mod accounts;
 mod groups;
 mod sides;
 mod timers;
@@ -74,6 +75,7 @@ fn compare_all(
     if rehearsal.reads_timers {
         timers::compare_pops(sides, result)?;
     }
+    accounts::compare(sides, result);
     let Sides { ours, theirs } = sides;
     for (what, (count, differing)) in
         [("users", ours.users.compare(&theirs.users)?), ("ACLs", ours.policies.compare(&theirs.acls)?)]

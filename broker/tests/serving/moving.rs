@@ -515,3 +515,44 @@ async fn a_rehearsal_refuses_a_running_broker_that_is_not_the_one_of_its_file() 
         assert!(refusal.contains(said), "{refusal}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_comparisons_catch_a_dropped_setting_and_pass_a_harmless_change() {
+    let moving = Store::with_pop(&[0]).write();
+    let running = [(RequestCode::GetBrokerConfig, "flushDiskType=SYNC_FLUSH\nautoCreateTopicEnable=false\n")];
+    let loss = Err("add RocketMQ's flushDiskType=SYNC_FLUSH");
+    assert_says(moving.rehearse(&[], &running).await.as_deref(), loss);
+    assert_says(moving.import(&[]).await.as_deref(), loss);
+    let keys = [("flushDiskType", "SYNC_FLUSH")];
+    assert_says(
+        moving.rehearse(&keys, &running).await.as_deref(),
+        Ok("autoCreateTopicEnable=false would become true"),
+    );
+    assert_says(moving.import(&keys).await.as_deref(), Ok(FINISHED));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rehearsal_compares_the_accounts_with_those_of_the_running_broker() {
+    let (moving, keys) = (Store::with_pop(&[0]).write(), [("aclEnable", "true")]);
+    let listed = r#"{"plainAccessConfigs":[{"accessKey":"RocketMQ","secretKey":"12345678"}]}"#;
+    let running =
+        [(RequestCode::GetBrokerConfig, "aclEnable=true"), (RequestCode::GetBrokerClusterAclConfig, listed)];
+    assert_says(moving.rehearse(&[], &running).await.as_deref(), Err("served without an account"));
+    for (more, expected) in [
+        ("9\n", Err("account RocketMQ differs")),
+        ("\n  admin: true\n", Err("account RocketMQ differs")),
+        ("\nglobalWhiteRemoteAddresses:\n- 10.0.0.*\n", Err("white list entry 10.0.0.* differs")),
+        ("\n  defaultTopicPerm: DENY\n  whiteRemoteAddress:\n", Ok("1 accounts and the white list")),
+    ] {
+        let file = format!("accounts:\n- accessKey: RocketMQ\n  secretKey: 12345678{more}");
+        moving.write("../conf/plain_acl.yml", file.as_bytes(), file.len());
+        assert_says(moving.rehearse(&keys, &running).await.as_deref(), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_store_of_a_slave_is_not_called_ready_and_can_still_be_imported() {
+    let (moving, keys) = (Store::with_pop(&[0]).write(), [("brokerRole", "SLAVE"), ("brokerId", "1")]);
+    assert_says(moving.rehearse(&keys, &[]).await.as_deref(), Err("Not ready: this is the store of a slave"));
+    assert_says(moving.import(&keys).await.as_deref(), Ok("Warning: this is the store of a slave"));
+}

@@ -92,7 +92,7 @@ pub enum ImportError {
     )]
     TablesOutdated,
     #[error(
-        "the RocketMQ broker at {address} does not give its {table} to this user ({remark}): name a super user with --credentials"
+        "the RocketMQ broker at {address} does not give its {table} to this user ({remark}): name a super user or an admin account with --credentials"
     )]
     Denied { table: &'static str, address: String, remark: String },
     #[error(

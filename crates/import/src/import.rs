@@ -32,6 +32,9 @@ const LOSSES_SHOWN_MAX: usize = 50;
 /// that was suspended, or whose connection died, has missed more.
 const STOPPED_WITHIN: Duration = Duration::from_secs(15);
 
+const OF_SLAVE: &str = "this is the store of a slave, which may lack its master's oldest and newest messages and its last offsets. \
+    Import the master; if that is lost, start this broker as the master first";
+
 /// The import of one broker's store.
 pub struct Import<'a> {
     /// The broker's configuration, which names the source.
@@ -271,9 +274,11 @@ impl Import<'_> {
             self.host.say(&format!("The log has an uncommitted tail of {bytes} from offset {from} on, which no slave had confirmed. It is kept."));
         }
         self.host.say(&format!("The import is finished. The log ends at {position}."));
-        if source.mode != Mode::Classic {
-            self.host
-                .say(&format!("On each other replica, run: mqbroker import -c <its file> --join {position}"));
+        let others =
+            if source.mode == Mode::Classic { "slave that is to join a Raft group" } else { "other replica" };
+        self.host.say(&format!("On each {others}, run: mqbroker import -c <its file> --join {position}"));
+        if source.is_of_slave(self.settings) {
+            self.warn(OF_SLAVE);
         }
         self.say_how_to_start(source, &target, "Start this broker");
         Ok(Outcome::Finished(position))
@@ -303,6 +308,9 @@ impl Import<'_> {
             ImportError::Denied { .. } | ImportError::OtherBroker { .. } => error.to_string(),
             _ => format!("{error}. Check brokerIP1 and listenPort in the file, and repeat the command"),
         }));
+        completed.blockers.extend(source.is_of_slave(self.settings).then(|| OF_SLAVE.to_owned()));
+        self.host.say(&format!("Compared: the log from offset {} to {log_end}.", source.start()));
+        target.state.running.say_changes(self.host, self.settings);
         self.compare_meaning(overlay, &target.path, &Completed { reads_timers: true, ..completed })
     }
 

@@ -1,4 +1,4 @@
-//! `mqbroker import`: writes a new store from that of a RocketMQ broker in DLedger mode, in controller mode, or with RocksDB.
+//! `mqbroker import`: writes a new store from that of a RocketMQ broker, in any of its modes.
 //!
 //! The result is a classic store, which founds a Raft group or serves as a master. Always true: the source is only read, every
 //! message keeps its physical offset, and an import that is killed continues where it was (docs/adr/0046-import.md).

@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use disk::Disk;
-use protocol::RemotingCommand;
 use protocol::body::{
-    ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper, MessageRequestModeSerializeWrapper,
+    Body, ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper, GetBrokerClusterAclConfigResponseBody,
+    MessageRequestModeSerializeWrapper,
 };
+use protocol::{RemotingCommand, RequestCode};
 use store::{ConsumeQueueUnit, UNIT_BYTES};
 
 use crate::dledger::long;
@@ -58,6 +59,8 @@ pub struct RocketMq<'a> {
     pub users: Vec<u8>,
     /// See `users`.
     pub acls: Vec<u8>,
+    /// Its accounts, if it runs and lists them: RocketMQ 5 has dropped that request.
+    pub accounts: Option<GetBrokerClusterAclConfigResponseBody>,
     /// Whether its consume queues are files, and not in RocksDB.
     pub has_queue_files: bool,
     modes: MessageRequestModeSerializeWrapper,
@@ -83,6 +86,9 @@ impl<'a> RocketMq<'a> {
             let asked = (has_any && source.is_running).then(ask).flatten().map(|body| body.to_vec());
             asked.or_else(|| files.get(file).cloned()).unwrap_or_default()
         };
+        let accounts = (source.is_running && settings.config.auth.acl_enable).then(|| {
+            broker.body("accounts", RemotingCommand::request(RequestCode::GetBrokerClusterAclConfig))
+        });
         let default_mode = running.default_mode.as_deref().or_else(|| settings.keys.get(DEFAULT_MODE));
         Self {
             offsets: table::<ConsumerOffsetSerializeWrapper>(files, OFFSETS.1)
@@ -92,6 +98,7 @@ impl<'a> RocketMq<'a> {
             timer_offset: files.get(TIMERS_FILE).and_then(|file| long(file, TIMER_OFFSET_AT)).unwrap_or(0),
             users: stored(USERS),
             acls: stored(ACLS),
+            accounts: accounts.and_then(|body| Body::decode(&body.ok()?).ok()),
             has_queue_files,
             modes: table(files, MODES_FILE).unwrap_or_default(),
             pops_by_default: default_mode.is_some_and(|mode| mode.trim() == "POP"),

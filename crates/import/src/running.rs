@@ -2,9 +2,9 @@
 //!
 //! Always true: the last step judges by what the last rehearsal has heard, so it passes nothing that a rehearsal would refuse.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use config::DelayLevels;
+use config::moving::{self, Change};
 use daemon::Properties;
 use disk::Disk;
 use protocol::body::{Body, KVTable};
@@ -34,13 +34,12 @@ pub(crate) struct Running {
     /// Its value of [`DEFAULT_MODE`].
     pub(crate) default_mode: Option<String>,
     has_pops_in_rocksdb: bool,
-    /// Its value of `messageDelayLevel`.
-    delay_levels: Option<String>,
+    /// Those of its settings that a move should keep.
+    #[serde(default)]
+    settings: BTreeMap<String, String>,
     /// Those of [`IN_ROCKSDB`] that it has turned on.
     #[serde(default)]
     in_rocksdb: Vec<String>,
-    /// Its value of `fileReservedTime`.
-    reserved_hours: Option<u64>,
     /// Such as `V5_3_3`.
     version: Option<String>,
     /// The first offset of its log.
@@ -73,15 +72,27 @@ impl Running {
         if let Some(end) = log_end.filter(|end| *end < log_end_min) {
             return Err(other(format!("a log that ends at {end}, before {log_end_min}")));
         }
+        let version = statistics.remove("brokerVersionDesc");
         Ok(Self {
-            reserved_hours: keys.get("fileReservedTime").and_then(|hours| hours.trim().parse().ok()),
+            settings: moving::compared(&keys, version.as_deref()),
             default_mode: keys.get(DEFAULT_MODE).map(str::to_owned),
             has_pops_in_rocksdb: is_on("popConsumerKVServiceEnable"),
-            delay_levels: keys.get("messageDelayLevel").map(|levels| levels.trim().to_owned()),
             in_rocksdb: IN_ROCKSDB.into_iter().filter(|key| is_on(key)).map(str::to_owned).collect(),
-            version: statistics.remove("brokerVersionDesc"),
+            version,
             log_start,
         })
+    }
+
+    fn changes(&self, settings: &Settings) -> impl Iterator<Item = Change> {
+        moving::changes(&self.settings, &settings.keys).into_iter()
+    }
+
+    /// Prints the settings that would change without a loss.
+    pub(crate) fn say_changes(&self, host: &dyn Host, settings: &Settings) {
+        host.say(&format!("Compared: {} settings.", self.settings.len()));
+        for change in self.changes(settings).filter(|change| !change.is_loss) {
+            host.say(&format!("Warning: {}.", change.text));
+        }
     }
 
     /// What blocks a move, each with what to do. The copy of the log begins at `copied_from`, and the broker has these topics.
@@ -115,15 +126,7 @@ impl Running {
                  delivered, restart it without the key"
             )
         }));
-        let differs = |levels: &&str| DelayLevels::parse(levels).ok() != Some(settings.config.delay_levels());
-        blockers.extend(self.delay_levels.as_deref().filter(differs).map(|levels| {
-            format!("delayed messages would come at other times: add RocketMQ's messageDelayLevel={levels} to the file")
-        }));
-        blockers.extend(
-            self.reserved_hours.filter(|hours| *hours > settings.config.store.file_reserved.0).map(|hours| {
-                format!("messages would expire earlier: add RocketMQ's fileReservedTime={hours} to the file")
-            }),
-        );
+        blockers.extend(self.changes(settings).filter(|change| change.is_loss).map(|change| change.text));
         blockers.extend(self.log_start.filter(|first| *first < copied_from).map(|first| {
             format!(
                 "RocketMQ's log begins at offset {first}, and the files found here begin at {copied_from}. Mount every directory \

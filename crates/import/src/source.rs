@@ -5,6 +5,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use config::BrokerRole;
 use disk::{Disk, DiskLock, OpenHow, check_link, read_whole};
 use store_dir::mark;
 
@@ -137,6 +138,11 @@ impl Source {
             root,
             _lock: lock,
         })
+    }
+
+    /// Whether the broker follows a classic master.
+    pub(crate) fn is_of_slave(&self, settings: &Settings) -> bool {
+        self.mode == Mode::Classic && settings.config.store.broker_role == BrokerRole::Slave
     }
 
     /// The offset of the first byte that has not expired.

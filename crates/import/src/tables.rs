@@ -215,8 +215,8 @@ pub(crate) struct RunningBroker<'a> {
 impl RunningBroker<'_> {
     pub(crate) fn body(&self, table: &'static str, request: RemotingCommand) -> Result<Bytes, ImportError> {
         let response = self.host.call(self.address, request).map_err(|reason| self.error(table, reason))?;
-        let remark = response.remark.unwrap_or_default();
-        if ResponseCode::NoPermission == response.code {
+        let remark = response.remark.clone().unwrap_or_default();
+        if config::is_refusal(&response) {
             return Err(ImportError::Denied { table, address: self.address.to_owned(), remark });
         }
         if ResponseCode::Success != response.code {
