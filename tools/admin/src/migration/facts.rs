@@ -1,6 +1,7 @@
 //! Asks name servers and brokers. Each question that gets no answer becomes a finding.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use daemon::Properties;
 use futures_util::future::join_all;
@@ -13,6 +14,7 @@ use protocol::topic::REVIVE_PREFIX;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use super::finding::{Finding, Level};
+use super::holdings::Holdings;
 use crate::session::{MASTER_ID, Session};
 use crate::{AdminError, groups, text, topics};
 
@@ -38,6 +40,10 @@ pub(super) struct Process {
     pub(super) version: Option<String>,
     /// All keys with their values, defaults too.
     pub(super) keys: Option<Properties>,
+    /// The offsets of its commit log.
+    pub(super) log: Option<Range<i64>>,
+    /// Only of the [`Facts::successors`] and their master.
+    pub(super) holdings: Option<Holdings>,
 }
 
 /// What the master knows. A part that it did not tell is empty.
@@ -65,6 +71,12 @@ impl Facts {
 
     pub(super) fn master(&self) -> Option<&Process> {
         self.processes.iter().find(|process| process.id == MASTER_ID)
+    }
+
+    /// The Trireme slaves of a RocketMQ master.
+    pub(super) fn successors(&self) -> impl Iterator<Item = &Process> {
+        let has_moved = self.master().is_none_or(Process::is_trireme);
+        self.processes.iter().filter(move |process| !has_moved && process.is_trireme())
     }
 }
 
@@ -112,13 +124,28 @@ pub(super) async fn of(session: &Session, broker: BrokerData) -> Facts {
         );
         let runtime = noted(&mut facts.unanswered, "broker", &format!("the version of {address}"), runtime);
         let keys = noted(&mut facts.unanswered, "key", &format!("the keys of {address}"), keys);
+        // RocketMQ reports -1 for an empty log.
+        let offset = |name: &str| Some(runtime.as_ref()?.table.get(name)?.parse::<i64>().ok()?.max(0));
         facts.processes.push(Process {
+            log: offset("commitLogMinOffset").zip(offset("commitLogMaxOffset")).map(|(min, max)| min..max),
+            holdings: None,
             id,
             address: address.clone(),
             version: runtime.and_then(|mut runtime| runtime.table.remove("brokerVersionDesc")),
             // RocketMQ does not escape these values, as it would in a file.
             keys: keys.map(|answer| text::properties(&String::from_utf8_lossy(&answer.body)).collect()),
         });
+    }
+    if facts.successors().next().is_some() {
+        // The master last, so that no slave has fetched newer tables.
+        for process in facts.processes.iter_mut().rev().filter(|one| one.id == MASTER_ID || one.is_trireme())
+        {
+            let Some(keys) = &process.keys else { continue };
+            let holdings =
+                Holdings::of(session, &process.address, |name| keys.get(name).unwrap_or_default()).await;
+            let what = format!("the tables of {}", process.address);
+            process.holdings = noted(&mut facts.unanswered, "slave", &what, holdings);
+        }
     }
     match facts.master().map(|master| (master.is_trireme(), master.address.clone())) {
         Some((true, _)) => {}

@@ -28,7 +28,7 @@ impl Level {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) level: Level,
-    /// `cluster`, `broker`, `key`, `topic`, `group` or `client`.
+    /// `cluster`, `broker`, `slave`, `key`, `topic`, `group` or `client`.
     pub(super) subject: &'static str,
     pub(super) message: String,
 }

@@ -1,14 +1,16 @@
 //! `checkMigration`: how each broker of a running RocketMQ cluster moves to Trireme, and what would behave differently. Trireme's own.
 //!
-//! `facts` asks, and the other modules are rules without I/O. Always true: only requests that read are sent, and a question without
+//! `facts` and `holdings` ask, and the other modules are rules without I/O. Always true: only requests that read are sent, and a question without
 //! an answer is a finding, so that the exit code is 0 only if everything was seen.
 
 mod clients;
 mod facts;
 mod finding;
+mod holdings;
 mod keys;
 mod mode;
 mod tables;
+mod takeover;
 
 use std::collections::BTreeMap;
 
@@ -78,6 +80,7 @@ fn examine(facts: &Facts) -> Vec<Finding> {
     let mut findings = facts.unanswered.clone();
     findings.extend(mode::examine(facts));
     findings.extend(keys::examine(facts));
+    findings.extend(takeover::examine(facts));
     if let Some(tables) = &facts.tables {
         findings.extend(tables::examine(tables, facts.keys()));
         findings.extend(clients::examine(tables));

@@ -58,8 +58,8 @@ impl Mode {
     pub(super) fn replaces(self, key: &str) -> bool {
         match self {
             Self::Controller => IMPORTED_KEYS.contains(&key) || CONTROLLER_KEYS.contains(&key),
-            Self::DLedger | Self::RocksDb => IMPORTED_KEYS.contains(&key),
-            Self::Classic | Self::Trireme | Self::Unknown => false,
+            Self::Classic | Self::DLedger | Self::RocksDb => IMPORTED_KEYS.contains(&key),
+            Self::Trireme | Self::Unknown => false,
         }
     }
 
@@ -69,21 +69,24 @@ impl Mode {
         let finish = "run: mqbroker import -c broker.conf";
         let join = "on each other replica, run it with --join and the position that it printed".to_owned();
         match self {
-            Self::Classic => {
-                let id =
-                    facts.processes.iter().map(|process| process.id).max().unwrap_or(0).saturating_add(1);
-                let (name, bytes) = (&facts.broker.broker_name, facts.key("mappedFileSizeCommitLog"));
-                vec![
-                    format!("copy the completed files of the commit log of {master} to a new store"),
-                    format!(
-                        "start mqbroker on it with the master's file and brokerName={name}, brokerId={id}, brokerRole=SLAVE, mappedFileSizeCommitLog={bytes}"
-                    ),
-                    format!(
-                        "run mqadmin updateBrokerConfig -b {master} -k brokerPermission -v 4, and mqadmin haStatus -b {master} until diff is 0"
-                    ),
-                    "stop both, and start the slave with the master's id, role and address".to_owned(),
-                ]
-            }
+            Self::Classic if facts.successors().next().is_some() => vec![
+                "correct what this command finds about the Trireme slave".to_owned(),
+                format!("run: mqadmin updateBrokerConfig -b {master} -k brokerPermission -v 4"),
+                "repeat this command until it says that the slave is ready".to_owned(),
+                format!(
+                    "stop both, and start the slave with brokerId=0, brokerRole={} and the master's address",
+                    facts.key("brokerRole")
+                ),
+            ],
+            Self::Classic => vec![
+                "copy each broker's file to trireme.conf. For a Raft group of three machines, add enableDLegerCommitLog, \
+                 dLegerGroup, dLegerPeers and dLegerSelfId (docs/migration.md)"
+                    .to_owned(),
+                format!("beside {master}, run until the move is ready: mqbroker import -c trireme.conf --follow"),
+                "stop the master, then its slaves. On the master run: mqbroker import -c trireme.conf".to_owned(),
+                "for a Raft group, run it on each slave with --join and the position that it printed".to_owned(),
+                "start mqbroker -c trireme.conf on every machine, the imported one first".to_owned(),
+            ],
             Self::RocksDb => vec![
                 format!("{follow}; it fetches the tables from the running broker"),
                 format!("stop the broker, and {finish}"),
@@ -123,10 +126,6 @@ pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
     }
     let checks_users = facts.key("authenticationEnabled").eq_ignore_ascii_case("true");
     let stores_users = !facts.key("authenticationMetadataProvider").trim().is_empty();
-    if mode == Mode::Classic && (checks_users || stores_users) {
-        let message = "a slave does not fetch users and ACLs; create them again before it takes over, or use mqbroker import";
-        findings.push(Finding::new(Level::Difference, "broker", message));
-    }
     if mode != Mode::Trireme && stores_users && !checks_users {
         findings.push(Finding::new(Level::Difference, "broker", config::USERS_OF_PROXY));
     }
@@ -156,7 +155,7 @@ mod tests {
     #[test]
     fn the_keys_decide_the_mode_and_its_steps() {
         for (keys, mode, step) in [
-            ("storeType=default", Mode::Classic, "brokerId=1, brokerRole=SLAVE"),
+            ("storeType=default", Mode::Classic, "stop the master, then its slaves"),
             ("storeType=default;defaultRocksDB", Mode::RocksDb, "beside m:1, run: mqbroker import"),
             ("enableDLegerCommitLog=true\nstoreType=defaultRocksDB", Mode::DLedger, "--join"),
             ("enableControllerMode=true", Mode::Controller, "replace enableControllerMode"),
