@@ -319,7 +319,7 @@ fn master_and_slaves(exam: &mut Exam<'_>, broker: &Broker) {
         {
             let summary = format!("has not replicated for {}: it is not connected to its master", span(ms));
             exam.add(Warning, "replica-behind", subject(broker, slave.title()), summary)
-                .advice("its log says why: the master's haListenPort is unreachable, or their logs have diverged.")
+                .advice("its log says why: the master's brokerIP2 or haListenPort is wrong or unreachable, or their logs have diverged.")
                 .mqadmin("haStatus", &[("-b", &slave.address)]);
         }
     }
@@ -345,7 +345,7 @@ fn older_messages(exam: &mut Exam<'_>, broker: &Broker, master: &Process, slave:
             format!("lacks the first {} of its master's log: those messages have no copy", size(missing));
         exam.add(Warning, "replica-incomplete", subject(broker, slave.title()), summary).advice(
             "this ends when they expire. To have them now, give the slave an empty store with a copy of the master's completed \
-             commit log files (docs/migration.md, \"Start a slave\").",
+             commit log files (docs/deploy/takeover-by-a-slave.md, \"Start a slave\").",
         );
     }
 }
