@@ -15,7 +15,7 @@ use crate::rows::{Plan, Row};
 use crate::server::{Flavour, Role, Server};
 use crate::stage::{BROKER_NAME, Stage, retrying};
 use crate::table::Check;
-use crate::{Run, acl, ports, wire};
+use crate::{Run, acl, import_pair, ports, wire};
 
 const FINISHED: &str = "The import is finished. The log ends at ";
 const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
@@ -24,6 +24,8 @@ const CONTROLLER_KEYS: [&str; 3] = ["enableControllerMode", "controllerAddr", "a
 /// The mode of the RocketMQ cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
+    /// A master and its slave, with accounts. The third replica of the new group is a new machine.
+    Pair,
     /// Three replicas.
     DLedger,
     /// The same. The leader is killed, loses the last units of some queues, and leads again: it assigns those offsets twice.
@@ -39,6 +41,7 @@ pub(crate) fn rows() -> Vec<Row> {
         Row::new(format!("import: {name} {version}"), client, Plan::Import { origin, version })
     };
     vec![
+        row("a pair with accounts,", Origin::Pair, "4.9.7", "4.9.8"),
         row("DLedger", Origin::DLedger, "4.9.7", "4.9.8"),
         row("DLedger", Origin::DLedger, "5.3.3", "5.5.0"),
         row("DLedger after a crash,", Origin::CrashedDLedger, "5.3.3", "5.5.0"),
@@ -55,7 +58,7 @@ pub(crate) struct Move {
     /// RocketMQ's brokers, with their settings.
     brokers: Vec<(String, Settings)>,
     /// The ports of the replicas n0, n1 and n2.
-    ports: [u16; 3],
+    pub(crate) ports: [u16; 3],
 }
 
 impl Move {
@@ -63,13 +66,13 @@ impl Move {
         self.brokers.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    fn raft_keys(&self, name: &str) -> Vec<(&'static str, String)> {
+    pub(crate) fn raft_keys(&self, name: &str) -> Vec<(&'static str, String)> {
         launcher::replica_keys(BROKER_NAME, name, &ports::peers(&self.ports)).to_vec()
     }
 }
 
 /// RocketMQ ignores the first key.
-fn common_keys() -> [(&'static str, String); 2] {
+pub(crate) fn common_keys() -> [(&'static str, String); 2] {
     [("grpcServerPort", "0".to_owned()), ("mappedFileSizeCommitLog", (8 << 20).to_string())]
 }
 
@@ -98,13 +101,14 @@ pub(crate) fn play(
     }
     let count = match origin {
         Origin::DLedger | Origin::CrashedDLedger => 3,
-        Origin::Controller => 2,
+        Origin::Pair | Origin::Controller => 2,
         Origin::RocksDb => 1,
     };
     let mut servers = Vec::new();
     for (n, port) in ports.into_iter().enumerate().take(count) {
         let name = format!("n{n}");
         let mut keys = match origin {
+            Origin::Pair => import_pair::keys(stage, n)?,
             Origin::DLedger => plan.raft_keys(&name),
             Origin::CrashedDLedger => {
                 [plan.raft_keys(&name), vec![("preferredLeaderId", "n0".to_owned())]].concat()
@@ -127,11 +131,14 @@ pub(crate) fn play(
     let yes = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
     let mut options = vec![
         ("replicas", yes(count > 1)),
+        ("pair", yes(origin == Origin::Pair)),
         ("crashes", yes(origin == Origin::CrashedDLedger)),
         ("timers", yes(version.starts_with('5'))),
         ("poll-ms", "1000".to_owned()),
     ];
-    options.extend((origin == Origin::RocksDb).then(|| ("user", acl::ADMINISTRATOR.to_owned())));
+    options.extend(
+        matches!(origin, Origin::Pair | Origin::RocksDb).then(|| ("user", acl::ADMINISTRATOR.to_owned())),
+    );
     play_scenarios(run, row, stage, checks, "v", &["move-in"], &options)?;
     if origin == Origin::CrashedDLedger {
         return Ok(());
@@ -181,6 +188,8 @@ pub(crate) fn obey(stage: &mut Stage<'_>, step: &str) -> anyhow::Result<String> 
             lose_last_units(&server.store)?;
         }
         "pre-copy" => drop(killed_until_done(stage.server(&leader)?, "Caught up")?),
+        "move" if plan.origin == Origin::Pair => return import_pair::switch(stage, &plan),
+        "lose-founder" if plan.origin == Origin::Pair => stage.server("n0")?.kill()?,
         "move" => return switch(stage, &plan, &leader),
         "lose-founder" => {
             // Only a voter becomes the leader, and both replicas become voters together.
@@ -231,8 +240,7 @@ fn switch(stage: &mut Stage<'_>, plan: &Move, leader: &str) -> anyhow::Result<St
         !shifted.is_empty() || plan.origin != Origin::CrashedDLedger,
         "RocketMQ assigned no offset twice: {said}"
     );
-    let position =
-        said.split_once(FINISHED).and_then(|(_, rest)| rest.split_once('.')).context("no position")?.0;
+    let position = finished_at(&said)?;
     for name in &others {
         stage.server(name)?.kill()?;
         let (is_done, said) = outcome(import(stage.server(name)?).args(["--join", position]))?;
@@ -263,6 +271,12 @@ fn switch(stage: &mut Stage<'_>, plan: &Move, leader: &str) -> anyhow::Result<St
         imported - stopped,
         began.elapsed() - imported
     ))
+}
+
+/// Where the log ends, from the output of the last step.
+pub(crate) fn finished_at(said: &str) -> anyhow::Result<&str> {
+    let position = said.split_once(FINISHED).and_then(|(_, rest)| rest.split_once('.'));
+    Ok(position.with_context(|| format!("the import is not finished: {said}"))?.0)
 }
 
 /// Kills our brokers, and starts RocketMQ with its old files.
@@ -317,7 +331,7 @@ fn import(server: &Server) -> Command {
 }
 
 /// Whether the command succeeded, and what it printed.
-fn outcome(command: &mut Command) -> anyhow::Result<(bool, String)> {
+pub(crate) fn outcome(command: &mut Command) -> anyhow::Result<(bool, String)> {
     let output = command.output()?;
     Ok((
         output.status.success(),

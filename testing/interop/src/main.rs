@@ -15,6 +15,7 @@ mod fields;
 mod figures;
 mod grpc;
 mod import;
+mod import_pair;
 mod ports;
 mod prepare;
 mod proxy;
@@ -30,6 +31,7 @@ mod streams;
 mod suite;
 mod table;
 mod tools;
+mod twin;
 mod wire;
 
 use std::path::{Path, PathBuf};
@@ -55,7 +57,7 @@ struct Options {
     #[arg(long)]
     quick: bool,
     /// Rows that need more than the classic single master: replica, migrate, import, masters, group, tools, acl, suite, proxy,
-    /// grpc, cluster, lite, streams, check (joined by commas).
+    /// grpc, cluster, lite, streams, check, twin (joined by commas).
     #[arg(long, value_delimiter = ',')]
     with: Vec<String>,
     /// Put RocketMQ's own servers, of the client's age, where ours would be.

@@ -27,7 +27,7 @@ pub(crate) fn everything(run: &Run, rows: &[Row], build: bool) -> anyhow::Result
     let mut packages = BTreeSet::new();
     for row in rows {
         match row.plan {
-            Plan::Filter { .. } | Plan::CheckMigration | Plan::RustClient { .. } => {}
+            Plan::Filter { .. } | Plan::CheckMigration | Plan::Twin | Plan::RustClient { .. } => {}
             Plan::Streams(_) => compiled(&run.root, "streams", row.client, &[])?,
             Plan::Suite { .. } => suite_driver(&run.root)?,
             Plan::Proxy { .. } => {

@@ -10,7 +10,7 @@ use crate::stage::{BROKER_NAME, Stage, metrics_port};
 use crate::table::{self, Check, Outcome};
 use crate::{
     Run, acl, check_migration, cluster, grpc, import, ports, proxy, rust_client, signed, sql92, streams,
-    suite, tools,
+    suite, tools, twin,
 };
 
 /// Messages and bytes of the load that a slave follows: more than two commit-log segments in all.
@@ -83,6 +83,7 @@ fn perform(run: &Run, row: &Row, stage: &mut Stage<'_>, checks: &mut Vec<Check>)
         Plan::Cluster(setup) => cluster::play(run, row, stage, checks, setup),
         Plan::Streams(setup) => streams::play(run, row, stage, checks, setup),
         Plan::RustClient { broker, mode } => rust_client::play(run, row, stage, checks, (broker, *mode)),
+        Plan::Twin => twin::play(run, row, stage, checks),
         Plan::CheckMigration => check_migration::play(run, row, stage, checks),
     }
 }
@@ -246,7 +247,7 @@ fn same_logs(row: &Row, stage: &mut Stage<'_>, (master, slave): (&str, &str), na
     check
 }
 
-/// The recipe of docs/migration.md: a slave of ours joins a master under load, catches up, takes its place under its name
+/// The recipe of docs/deploy/takeover-by-a-slave.md: a slave of ours joins a master under load, catches up, takes its place under its name
 /// and port, and at last its store becomes the first replica of a group.
 fn migrate(
     run: &Run,

@@ -7,7 +7,7 @@ use crate::scenarios::{
     SIDE_BY_SIDE, TOGETHER, TOGETHER_ALONE,
 };
 use crate::server::Flavour;
-use crate::{check_migration, cluster, grpc, import, proxy, streams, suite};
+use crate::{check_migration, cluster, grpc, import, proxy, streams, suite, twin};
 
 /// How a broker is ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,6 +111,8 @@ pub(crate) enum Plan {
     Streams(streams::Setup),
     /// `mqadmin checkMigration` on RocketMQ's servers.
     CheckMigration,
+    /// RocketMQ, a master and a group get the same random requests.
+    Twin,
     /// Our Rust client, with two masters or with a group.
     RustClient { broker: Flavour, mode: Mode },
 }
@@ -163,7 +165,7 @@ impl Row {
         let packages = [
             ("namesrv", ours(&namesrv)),
             ("broker", brokers.iter().any(ours)),
-            ("admin", matches!(self.plan, Plan::Tools { .. } | Plan::CheckMigration)),
+            ("admin", matches!(self.plan, Plan::Tools { .. } | Plan::CheckMigration | Plan::Import { .. })),
         ];
         packages.into_iter().filter_map(|(name, is_started)| is_started.then_some(name)).collect()
     }
@@ -191,6 +193,7 @@ impl Row {
             Plan::CheckMigration => {
                 (check_migration::NAMESRV, check_migration::BROKERS.map(|(_, flavour)| flavour).into())
             }
+            Plan::Twin => (OURS, vec![OURS, twin::REFERENCE]),
             Plan::RustClient { broker, .. } => (OURS, vec![broker.clone()]),
             Plan::Filter { .. } => (BYSTANDER, Vec::new()),
         }
@@ -226,6 +229,7 @@ pub(crate) fn matrix(quick: bool, with: &[String]) -> Vec<Row> {
         ("lite", cluster::lite_rows),
         ("streams", streams::rows),
         ("check", check_migration::rows),
+        ("twin", twin::rows),
     ];
     rows.extend(
         more.iter().filter(|(name, _)| with.iter().any(|mode| mode == name)).flat_map(|(_, rows)| rows()),

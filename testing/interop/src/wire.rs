@@ -1,4 +1,4 @@
-//! Just enough of the remoting protocol to ask a server whether it is ready.
+//! Just enough of the remoting protocol to ask a server whether it is ready, and to compare the responses of two.
 //!
 //! Deliberately separate from the `protocol` crate: a test of our servers must not share their mistakes.
 
@@ -111,27 +111,47 @@ fn call(port: u16, code: i32) -> anyhow::Result<String> {
 }
 
 fn call_with(port: u16, code: i32, fields: &serde_json::Value, body: &str) -> anyhow::Result<String> {
-    let address = SocketAddr::from(([127, 0, 0, 1], port));
-    let mut stream = TcpStream::connect_timeout(&address, WAIT_MAX)?;
-    stream.set_read_timeout(Some(WAIT_MAX))?;
-    stream.set_write_timeout(Some(WAIT_MAX))?;
+    let (header, body) = exchange(&mut connect(port, WAIT_MAX)?, 409, code, fields, body.as_bytes())?;
+    if header["code"] != 0 {
+        bail!("code {} {}", header["code"], header["remark"]);
+    }
+    Ok(String::from_utf8_lossy(&body).into_owned())
+}
+
+/// A connection on which nothing waits for longer than this.
+pub(crate) fn connect(port: u16, wait_max: Duration) -> anyhow::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&SocketAddr::from(([127, 0, 0, 1], port)), wait_max)?;
+    stream.set_read_timeout(Some(wait_max))?;
+    stream.set_write_timeout(Some(wait_max))?;
+    Ok(stream)
+}
+
+/// Sends a request as a client of this version, and returns the header and the body of the response. It skips the server's requests.
+pub(crate) fn exchange(
+    stream: &mut TcpStream,
+    version: u32,
+    code: i32,
+    fields: &serde_json::Value,
+    body: &[u8],
+) -> anyhow::Result<(serde_json::Value, Vec<u8>)> {
     let header = format!(
         "{{\"code\":{code},\"extFields\":{fields},\"flag\":0,\"language\":\"JAVA\",\"opaque\":1,\
-         \"serializeTypeCurrentRPC\":\"JSON\",\"version\":409}}"
+         \"serializeTypeCurrentRPC\":\"JSON\",\"version\":{version}}}"
     );
     let (header_bytes, body_bytes) = (u32::try_from(header.len())?, u32::try_from(body.len())?);
     let mut frame = (header_bytes + body_bytes + 4).to_be_bytes().to_vec();
     frame.extend(header_bytes.to_be_bytes());
     frame.extend(header.as_bytes());
-    frame.extend(body.as_bytes());
+    frame.extend(body);
     stream.write_all(&frame)?;
-    let (header, body) = answer(&mut stream)?;
-    let header: serde_json::Value =
-        serde_json::from_slice(&header).context("the answer's header is not JSON")?;
-    if header["code"] != 0 {
-        bail!("code {} {}", header["code"], header["remark"]);
+    loop {
+        let (header, body) = answer(stream)?;
+        let header: serde_json::Value =
+            serde_json::from_slice(&header).context("the answer's header is not JSON")?;
+        if header["flag"].as_u64().is_some_and(|flag| flag & 1 == 1) {
+            return Ok((header, body));
+        }
     }
-    Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
 fn answer(stream: &mut TcpStream) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {

@@ -20,13 +20,14 @@ import org.apache.rocketmq.common.message.MessageExt;
 /**
  * RocketMQ's brokers are replaced by ours with "mqbroker import", while clients keep running. Options: --replicas (yes: the
  * cluster fails over first), --crashes (yes: later instead, and n0 then leads again),
- * --timers (yes: it has timer messages and POP).
+ * --pair (yes: no failover, and what waits lies in older files of the log), --timers (yes: it has timer messages and POP).
  */
 final class MoveScenarios {
     private static final long WITHIN_MS = 120_000;
     private static final int EACH = 5;
     private static final int PARKED = 40;
     private static final int LONG_LEVEL = 6;
+    private static final int FILLER_MIB = 18;
 
     private final World world;
     private final Report report;
@@ -53,13 +54,14 @@ final class MoveScenarios {
 
     private void run() throws Exception {
         boolean hasReplicas = world.option("replicas").equals("yes");
+        boolean isPair = world.option("pair").equals("yes");
         String parked = world.topic("parked", 2);
         Traffic traffic = new Traffic(world, false, 50);
         SendResult oldest = producer.send(World.message(parked, "*", "oldest", 100));
         boolean crashes = world.option("crashes").equals("yes");
         if (crashes) {
             untilPreferredLeader(traffic);
-        } else if (hasReplicas) {
+        } else if (hasReplicas && !isPair) {
             world.ask("import wait-in-sync");
             String leader = world.ask("leader");
             world.ask("kill " + leader);
@@ -84,14 +86,22 @@ final class MoveScenarios {
             untilPreferredLeader(traffic);
         }
         Set<String> unread = park(parked);
-        String user = world.signed() == null ? null : createUser(parked);
+        String user = world.signed() == null || isPair ? null : createUser(parked);
 
-        world.ask("import pre-copy");
+        if (!isPair) {
+            world.ask("import pre-copy");
+        }
         if (pops != null) {
             pops.untilRetried();
             pops.beforeMove();
         }
         sendKinds(transactions, "late", LONG_LEVEL, 30_000);
+        if (isPair) {
+            String filler = world.topic("filler", 1);
+            for (int i = 0; i < FILLER_MIB; i++) {
+                producer.send(World.message(filler, "*", "filler" + i, 1 << 20));
+            }
+        }
         long movingAt = System.currentTimeMillis();
         report.saw("move", world.ask("import move"));
         moved.set(true);

@@ -205,6 +205,7 @@ final class Traffic {
         orderly.expectOrder(report, "orderly consumer", true);
         report.expect(clashes.isEmpty(), "a queue was with two threads: " + clashes.peek());
         report.saw("acked", acked.size());
+        report.saw("lost", all.stream().filter(id -> !concurrent.holds(id) && !orderly.holds(id)).count());
         report.saw("unknown", unknown.size());
         report.saw("repeats", concurrent.repeats() + orderly.repeats());
         Ledger stored = world.ledger();
