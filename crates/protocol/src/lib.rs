@@ -23,6 +23,7 @@ pub mod light;
 pub mod message;
 pub mod message_group;
 pub mod message_id;
+pub mod name_servers;
 pub mod own_fields;
 pub mod perm;
 pub mod properties;

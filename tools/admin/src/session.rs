@@ -16,6 +16,7 @@ use jiff::tz::TimeZone;
 use net::{ClientTls, Network, Tls};
 use protocol::body::{Body, BrokerData, ClusterInfo, TopicRouteData};
 use protocol::header::route_request;
+use protocol::name_servers::addresses;
 use protocol::{Header, RemotingCommand, RequestCode, ResponseCode};
 use remoting::{ClientConfig, NoRequests, RemotingClient};
 
@@ -263,10 +264,6 @@ fn brokers_in(info: &ClusterInfo, cluster: &str) -> Result<Vec<BrokerData>, Admi
             known: info.cluster_addr_table.keys().map(String::as_str).collect::<Vec<_>>().join(", "),
         }),
     }
-}
-
-fn addresses(text: &str) -> Vec<String> {
-    text.split([';', ',']).map(str::trim).filter(|address| !address.is_empty()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]

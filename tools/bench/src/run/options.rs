@@ -146,6 +146,7 @@ impl Options {
         let given = self.namesrv.clone().or_else(|| std::env::var("NAMESRV_ADDR").ok());
         let addresses = given.filter(|addresses| !addresses.trim().is_empty());
         let addresses = addresses.context("give --broker HOST:PORT or --namesrv HOST:PORT")?;
+        let addresses = protocol::name_servers::addresses(&addresses).join(";");
         Ok(Discovery::NameServers { addresses, cluster: self.cluster.clone() })
     }
 
