@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Span, SpanRelativeTo, Timestamp, Zoned};
 
 /// Milliseconds since 1970, now.
 pub(crate) fn now_millis() -> i64 {
@@ -67,20 +67,33 @@ fn shown(millis: i64, zone: &TimeZone, format: &str) -> String {
     }
 }
 
-/// Reads a time as operators type it: `now`, milliseconds since 1970, or `2026-11-22#19:38:44:140`.
+/// The words for the time before all messages.
+pub(crate) const START: [&str; 3] = ["start", "beginning", "earliest"];
+/// The words for the time after all messages.
+pub(crate) const END: [&str; 2] = ["end", "latest"];
+
+/// Reads a time as operators type it: a word, milliseconds since 1970, RocketMQ's `2026-11-22#19:38:44:140`, ISO 8601, or an age.
 pub(crate) fn parse_time(text: &str, now: i64, zone: &TimeZone) -> anyhow::Result<i64> {
-    if text == "now" {
+    if START.contains(&text) {
+        return Ok(0);
+    }
+    if text == "now" || END.contains(&text) {
         return Ok(now);
     }
-    if let Ok(millis) = text.parse() {
-        return Ok(millis);
-    }
-    let expected = || format!("time {text:?} is neither now, milliseconds, nor yyyy-MM-dd#HH:mm:ss:SSS");
-    let (seconds, millis) = text.rsplit_once(':').with_context(expected)?;
-    let time = DateTime::strptime("%Y-%m-%d#%H:%M:%S", seconds).with_context(expected)?;
-    let millis: i64 = millis.parse().with_context(expected)?;
-    let zoned = time.to_zoned(zone.clone()).with_context(expected)?;
-    Ok(zoned.timestamp().as_millisecond() + millis)
+    let in_zone = |time: DateTime| Some(time.to_zoned(zone.clone()).ok()?.timestamp().as_millisecond());
+    let rocketmqs = || {
+        let (seconds, millis) = text.rsplit_once(':')?;
+        in_zone(DateTime::strptime("%Y-%m-%d#%H:%M:%S", seconds).ok()?)?.checked_add(millis.parse().ok()?)
+    };
+    let absolute = || text.parse().ok().map(Timestamp::as_millisecond);
+    let local = || in_zone(text.parse().ok()?);
+    let age = || {
+        let age = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+        now.checked_sub(i64::try_from(age.as_millis().abs()).ok()?)
+    };
+    text.parse().ok().or_else(rocketmqs).or_else(absolute).or_else(local).or_else(age).with_context(|| {
+        format!("invalid time {text:?}: expected now, start, end, an age such as 15m, a time such as 2026-11-22T19:38, or milliseconds")
+    })
 }
 
 /// The first characters of a name that is too long for its column.
@@ -147,6 +160,23 @@ mod tests {
         assert_eq!(parse_time("now", 7, &zone).unwrap(), 7);
         assert_eq!(parse_time("-1", 7, &zone).unwrap(), -1);
         assert!(parse_time("yesterday", 7, &zone).is_err());
+    }
+
+    #[test]
+    fn a_time_is_a_date_or_an_age() {
+        let zone = TimeZone::fixed(jiff::tz::offset(1));
+        let at = 1_795_376_280_000;
+        for text in [
+            "1795376280000",
+            "2026-11-22T19:38:00Z",
+            "2026-11-22 20:38",
+            "2026-11-22#20:38:00:000",
+            "1d",
+            "-24h",
+        ] {
+            assert_eq!(parse_time(text, at + 86_400_000, &zone).ok(), Some(at), "{text}");
+        }
+        assert_eq!(parse_time("yesterday", at, &zone).ok(), None);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::query_msg_by_key;
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
-use crate::text::time_seconds;
+use crate::text::{now_millis, parse_time, time_seconds};
 use crate::trace::{self, Trace, TraceType};
 
 pub(crate) const COMMAND: Command = Command {
@@ -20,8 +20,16 @@ pub(crate) const COMMAND: Command = Command {
     options: &[
         Opt::value("i", "msgId", "unique key of the message").required(),
         Opt::value("t", "traceTopic", "the trace topic [default: RMQ_SYS_TRACE_TOPIC]"),
-        Opt::value("b", "beginTimestamp", "earliest trace time, in milliseconds"),
-        Opt::value("e", "endTimestamp", "latest trace time, in milliseconds"),
+        Opt::value(
+            "b",
+            "beginTimestamp",
+            "earliest trace time: an age (15m), a time (2026-11-22T19:38) or milliseconds",
+        ),
+        Opt::value(
+            "e",
+            "endTimestamp",
+            "latest trace time: an age (15m), a time (2026-11-22T19:38) or milliseconds",
+        ),
         Opt::value("c", "maxNum", "how many messages with traces at most [default: 64]"),
     ],
     run: |call| Box::pin(run(call)),
@@ -32,12 +40,15 @@ const MESSAGES_MAX: i32 = 64;
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let (given, id) = (call.given, call.given.need("i"));
+    let time = |key: &str, default: i64| {
+        given.value(key).map_or(Ok(default), |text| parse_time(text, now_millis(), &call.session.zone))
+    };
     let header = QueryMessageRequestHeader {
         topic: given.value("t").unwrap_or(topic::TRACE).into(),
         key: id.into(),
         max_num: given.number("c")?.unwrap_or(MESSAGES_MAX),
-        begin_timestamp: given.number("b")?.unwrap_or(0),
-        end_timestamp: given.number("e")?.unwrap_or(i64::MAX),
+        begin_timestamp: time("b", 0)?,
+        end_timestamp: time("e", i64::MAX)?,
     };
     let found = query_msg_by_key::query(call.session, &header, None).await?;
     let traces: Vec<Trace> = found.iter().flat_map(|message| trace::read(message, id)).collect();

@@ -4,9 +4,7 @@ use std::collections::BinaryHeap;
 
 use anyhow::{Context, bail};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{Span, SpanRelativeTo, Timestamp};
 use protocol::body::MessageQueue;
 
 use super::REQUESTS_MAX;
@@ -14,7 +12,7 @@ use super::cursor::{Cursor, PAGE};
 use crate::error::AdminError;
 use crate::offsets;
 use crate::options::Given;
-use crate::text::parse_time;
+use crate::text::{END, START, parse_time};
 use crate::topic_brokers::TopicBrokers;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,11 +31,10 @@ impl Start {
             (Some(_), Some(_)) => bail!("--from and --last exclude each other"),
             (None, Some(count)) => Self::Last(count),
             (None, None) if given.has("e") => Self::Beginning,
-            (Some("start" | "beginning" | "earliest"), _) => Self::Beginning,
-            (None | Some("end" | "latest"), _) => Self::End,
-            (Some(text), _) => Self::Time(time(text, now, zone).with_context(|| {
-                format!("--from takes start, end, an age such as 15m or a time such as 2026-11-22T19:38, got {text:?}")
-            })?),
+            (None, None) => Self::End,
+            (Some(text), _) if START.contains(&text) => Self::Beginning,
+            (Some(text), _) if END.contains(&text) => Self::End,
+            (Some(text), _) => Self::Time(parse_time(text, now, zone).context("--from")?),
         })
     }
 
@@ -135,38 +132,4 @@ async fn keep_last(cursors: &mut [Cursor<'_>], count: u32) -> anyhow::Result<()>
     }
     cursors.iter_mut().zip(firsts).for_each(|(cursor, first)| cursor.next = first);
     Ok(())
-}
-
-/// A time as the other commands take it, in ISO 8601, or as an age.
-fn time(text: &str, now: i64, zone: &TimeZone) -> Option<i64> {
-    let absolute = || text.parse::<Timestamp>().ok();
-    let local = || Some(text.parse::<DateTime>().ok()?.to_zoned(zone.clone()).ok()?.timestamp());
-    let age = || {
-        let age = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-        now.checked_sub(i64::try_from(age.as_millis().abs()).ok()?)
-    };
-    let iso = || absolute().or_else(local).map(Timestamp::as_millisecond);
-    parse_time(text, now, zone).ok().or_else(iso).or_else(age)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_is_a_date_or_an_age() {
-        let zone = TimeZone::fixed(jiff::tz::offset(1));
-        let at = 1_795_376_280_000;
-        for text in [
-            "1795376280000",
-            "2026-11-22T19:38:00Z",
-            "2026-11-22 20:38",
-            "2026-11-22#20:38:00:000",
-            "1d",
-            "-24h",
-        ] {
-            assert_eq!(time(text, at + 86_400_000, &zone), Some(at), "{text}");
-        }
-        assert_eq!(time("yesterday", at, &zone), None);
-    }
 }
