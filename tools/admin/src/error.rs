@@ -49,8 +49,8 @@ pub enum AdminError {
         /// Those that exist.
         known: String,
     },
-    /// No broker has the group's retry topic.
-    #[error("group {group} is unknown: it has never been online, and has no topic {retry_topic}")]
+    /// No broker has the group, or its retry topic.
+    #[error("group {group} is unknown: no broker has it, or the topic {retry_topic}")]
     GroupUnknown {
         /// The group's name.
         group: String,

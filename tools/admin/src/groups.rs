@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::body::{
     Body, ConsumeStats, ConsumerConnection, ConsumerRunningInfo, GroupRetryPolicy, SubscriptionGroupConfig,
+    SubscriptionGroupWrapper,
 };
 use protocol::header::{
     GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader, GetConsumerRunningInfoRequestHeader,
@@ -12,11 +13,11 @@ use protocol::json::Value;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, topic};
 
 use crate::error::AdminError;
-use crate::session::{Session, reachable};
+use crate::session::{Session, address_in, reachable};
 use crate::{lite, text};
 
 /// The brokers that know a group: those that have its retry topic, else those of the topic or cluster given, else those of its
-/// parent if it is a lite group.
+/// parent if it is a lite group, else those that have its configuration.
 pub async fn brokers(
     session: &Session,
     group: &str,
@@ -27,14 +28,40 @@ pub async fn brokers(
             Some(topic) => session.brokers_of(topic).await,
             None => match lite::parents_of_groups(session).await.get(group) {
                 Some(parent) => session.brokers_of(parent).await,
-                None => Err(AdminError::GroupUnknown {
-                    group: group.to_owned(),
-                    retry_topic: topic::retry_topic(group),
-                }),
+                None => configured_at(session, group).await,
             },
         },
         route => Ok(reachable(&route?)),
     }
+}
+
+async fn configured_at(session: &Session, group: &str) -> Result<BTreeMap<String, String>, AdminError> {
+    let mut found = BTreeMap::new();
+    for (name, broker) in session.cluster_info().await?.broker_addr_table {
+        if let Some(address) = address_in(&broker)
+            && known_at(session, &address, group).await?.is_some()
+        {
+            found.insert(name, address);
+        }
+    }
+    if found.is_empty() {
+        return Err(AdminError::GroupUnknown {
+            group: group.to_owned(),
+            retry_topic: topic::retry_topic(group),
+        });
+    }
+    Ok(found)
+}
+
+/// The group as the broker has it. This reads all groups: the request for one would create it.
+pub(crate) async fn known_at(
+    session: &Session,
+    address: &str,
+    group: &str,
+) -> Result<Option<SubscriptionGroupConfig>, AdminError> {
+    let request = RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig);
+    let mut all: SubscriptionGroupWrapper = session.body_of(address, request).await?;
+    Ok(all.subscription_group_table.remove(group))
 }
 
 /// The offsets of a group at one broker, in one topic or in all that it consumes.

@@ -1,10 +1,9 @@
 //! `getConsumerConfig`: the configuration of a consumer group at every broker.
 
-use protocol::body::{SubscriptionGroupConfig, SubscriptionGroupWrapper};
-use protocol::{RemotingCommand, RequestCode};
+use protocol::body::SubscriptionGroupConfig;
 
 use crate::call::{Call, Command};
-use crate::groups::policy_text;
+use crate::groups::{known_at, policy_text};
 use crate::options::Opt;
 use crate::output::Shown;
 use crate::session::MASTER_ID;
@@ -21,11 +20,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let group = call.given.need("g");
     for broker in call.session.cluster_info().await?.broker_addr_table.values() {
         let Some(address) = broker.broker_addrs.get(&MASTER_ID) else { continue };
-        // RocketMQ's broker creates a missing group when a client reads its configuration by name. Reading the list of all groups changes
-        // nothing.
-        let request = RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig);
-        let all: SubscriptionGroupWrapper = call.session.body_of(address, request).await?;
-        let Some(config) = all.subscription_group_table.get(group) else { continue };
+        let Some(config) = &known_at(call.session, address, group).await? else { continue };
         let rule = "=============================";
         let text = format!("{rule}{}:{}{rule}\n", broker.cluster, broker.broker_name) + &lines(config);
         let shown = Shown::body(config).text("cluster", &broker.cluster);
