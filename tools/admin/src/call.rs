@@ -5,6 +5,7 @@ use std::pin::Pin;
 use anyhow::bail;
 use protocol::body::BrokerData;
 
+use crate::broker_options::{find, is_address};
 use crate::options::{Given, Opt};
 use crate::output::Output;
 use crate::session::{MASTER_ID, Session};
@@ -46,10 +47,12 @@ impl Call<'_> {
         }
     }
 
-    /// The broker that `-b` names, or all of the cluster that `-c` names, masters before their slaves.
+    /// The processes that `-b` names, or all of the cluster that `-c` names, masters before their slaves.
     pub async fn brokers(&self) -> anyhow::Result<Vec<String>> {
-        if let Some(address) = self.given.value("b") {
-            return Ok(vec![address.to_owned()]);
+        match self.given.value("b") {
+            Some(address) if is_address(address) => return Ok(vec![address.to_owned()]),
+            Some(name) => return Ok(find(self.session, name).await?.broker_addrs.into_values().collect()),
+            None => {}
         }
         match self.given.value("c") {
             Some(cluster) => Ok(self.session.replicas(cluster).await?),

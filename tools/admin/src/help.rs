@@ -3,17 +3,24 @@
 use std::fmt::Write;
 
 use crate::call::Command;
-use crate::options::{HELP, NAME_SERVERS, Need, Opt};
+use crate::commands::{EVERYDAY, SUBJECTS};
+use crate::options::{HELP, Kind, NAME_SERVERS, Need, Opt};
 
 /// Longest line of a usage. Source: RocketMQ `ServerUtil.printCommandLineHelp`.
 const WIDTH: usize = 110;
 const INDENT: &str = "       ";
 
-/// The list of all commands.
-pub(crate) fn overview(commands: &[&Command]) -> String {
+/// The list of all commands: the everyday ones, then the others by subject.
+pub(crate) fn overview() -> String {
+    let line = |name: &str, about: &str| format!("   {name:<35} {about}\n");
     let mut text = String::from("The most commonly used mqadmin commands are:\n");
-    for command in commands {
-        let _ = writeln!(text, "   {:<35} {}", command.name, command.about);
+    for (command, options) in EVERYDAY {
+        text += &line(command.name, command.about);
+        text += &line("", &format!("  $ {}", example(command, options)));
+    }
+    for (subject, commands) in SUBJECTS {
+        let _ = writeln!(text, "\n{subject}:");
+        text.extend(commands.iter().map(|command| line(command.name, command.about)));
     }
     text += "\nEvery command takes --json: it then prints one JSON value a line.\n";
     text + "See 'mqadmin help <command>' for more information on a specific command.\n"
@@ -38,7 +45,15 @@ pub(crate) fn usage(command: &Command) -> String {
             }
         }
     }
-    wrap(&line) + &described(&options)
+    let mut text = wrap(&line) + &described(&options);
+    if let Some((_, options)) = EVERYDAY.iter().find(|(everyday, _)| everyday.name == command.name) {
+        let _ = writeln!(text, "example: {}", example(command, options));
+    }
+    text
+}
+
+fn example(command: &Command, options: &str) -> String {
+    format!("mqadmin {} {options}", command.name).trim_end().to_owned()
 }
 
 fn spelled(option: &Opt) -> String {
@@ -55,10 +70,14 @@ fn described(options: &[Opt]) -> String {
         name + if option.takes_value { " <arg>" } else { "" }
     };
     let width = options.iter().map(|option| head(option).len()).max().unwrap_or_default();
-    let default = |option: &Opt| if option.is_only_cluster { " [default: the only cluster]" } else { "" };
+    let remark = |option: &Opt| match option.kind {
+        Kind::Broker | Kind::BrokerName => " (name or address)",
+        _ if option.is_only_cluster => " [default: the only cluster]",
+        _ => "",
+    };
     options
         .iter()
-        .map(|option| format!("{:<width$}   {}{}\n", head(option), option.about, default(option)))
+        .map(|option| format!("{:<width$}   {}{}\n", head(option), option.about, remark(option)))
         .collect()
 }
 

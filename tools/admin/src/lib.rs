@@ -7,6 +7,7 @@
 //! The public modules are the requests themselves, which the console makes too.
 
 mod backup;
+mod broker_options;
 mod call;
 mod command;
 mod commands;
@@ -81,7 +82,7 @@ pub fn run(words: &[String], out: &mut dyn Write) -> ExitCode {
 
 fn run_words(words: &[String], out: &mut dyn Write) -> u8 {
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] | ["help" | "-h" | "--help"] => print(out, &help::overview(commands::ALL)),
+        [] | ["help" | "-h" | "--help"] => print(out, &help::overview()),
         ["-V" | "--version"] => print(out, concat!("mqadmin ", env!("CARGO_PKG_VERSION"), "\n")),
         ["help", name, ..] => match commands::find(name) {
             Some(command) => print(out, &help::usage(command)),
@@ -142,7 +143,8 @@ async fn execute_in(
     given: &Given,
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
-    let given = &defaults::with_cluster(session, command, given).await?;
+    let given = defaults::with_cluster(session, command, given).await?;
+    let given = &broker_options::resolved(session, command.options, given).await?;
     if given.has(JSON.key()) {
         let mut lines = JsonLines::new(out);
         let outcome = (command.run)(Call { session, given, out: &mut lines }).await;
@@ -185,7 +187,7 @@ fn unknown(name: &str) -> u8 {
         complain(&format!("{advice}.\n"));
         return MISUSED;
     }
-    let names = commands::ALL.iter().map(|command| command.name).chain(["help", "--help", "--version"]);
+    let names = commands::all().map(|command| command.name).chain(["help", "--help", "--version"]);
     match suggestion::nearest(name, names) {
         Some(meant) => complain(&format!("Did you mean {meant}?\n")),
         None => complain("mqadmin help lists all commands.\n"),

@@ -21,6 +21,21 @@ pub(crate) enum Need {
     OneOf,
 }
 
+/// What the value of an option stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The command reads it as it was typed.
+    Text,
+    /// `true` or `false`.
+    Boolean,
+    /// A broker, of which the command gets the name.
+    BrokerName,
+    /// A broker, of which the command gets an address: for a name, that of its leader or master.
+    Broker,
+    /// One process of a broker, of which the command gets the address.
+    Process,
+}
+
 /// One option of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Opt {
@@ -30,6 +45,8 @@ pub(crate) struct Opt {
     pub long: &'static str,
     /// Whether a value follows.
     pub takes_value: bool,
+    /// What the value stands for.
+    pub kind: Kind,
     /// Whether it has to be given.
     pub need: Need,
     /// Whether it names a cluster, and stands for the only one when it is needed and left out.
@@ -41,7 +58,35 @@ pub(crate) struct Opt {
 impl Opt {
     /// An option with a value.
     pub const fn value(short: &'static str, long: &'static str, about: &'static str) -> Self {
-        Self { short, long, takes_value: true, need: Need::Optional, is_only_cluster: false, about }
+        Self {
+            short,
+            long,
+            takes_value: true,
+            kind: Kind::Text,
+            need: Need::Optional,
+            is_only_cluster: false,
+            about,
+        }
+    }
+
+    /// An option with a [`Kind::Boolean`].
+    pub const fn boolean(short: &'static str, long: &'static str, about: &'static str) -> Self {
+        Self { kind: Kind::Boolean, ..Self::value(short, long, about) }
+    }
+
+    /// An option with a [`Kind::BrokerName`].
+    pub const fn broker_name(short: &'static str, long: &'static str, about: &'static str) -> Self {
+        Self { kind: Kind::BrokerName, ..Self::value(short, long, about) }
+    }
+
+    /// An option with a [`Kind::Broker`].
+    pub const fn broker(short: &'static str, long: &'static str, about: &'static str) -> Self {
+        Self { kind: Kind::Broker, ..Self::value(short, long, about) }
+    }
+
+    /// An option with a [`Kind::Process`].
+    pub const fn process(short: &'static str, long: &'static str, about: &'static str) -> Self {
+        Self { kind: Kind::Process, ..Self::value(short, long, about) }
     }
 
     /// An option that is given or not.
@@ -86,6 +131,8 @@ pub(crate) enum Misuse {
     Unknown(String),
     /// The option's value is missing.
     ValueMissing(&'static str),
+    /// The option's value is neither true nor false.
+    NotBoolean { key: &'static str, value: String },
     /// Options that have to be given.
     Missing(Vec<&'static str>),
     /// A word that belongs to no option.
@@ -99,6 +146,7 @@ impl fmt::Display for Misuse {
             Self::ValueMissing(key) => write!(f, "Missing argument for option: {key}"),
             Self::Missing(keys) if keys.len() == 1 => write!(f, "Missing required option: {}", keys[0]),
             Self::Missing(keys) => write!(f, "Missing required options: {}", keys.join(", ")),
+            Self::NotBoolean { key, value } => write!(f, "Option -{key} takes true or false, got {value:?}"),
             Self::Stray(word) => write!(f, "Unexpected word: {word}"),
         }
     }
@@ -126,6 +174,9 @@ impl Given {
                 Some(value) => value,
                 None => words.next().cloned().ok_or_else(|| Misuse::ValueMissing(option.key()))?,
             };
+            if option.kind == Kind::Boolean && boolean(value.trim()).is_none() {
+                return Err(Misuse::NotBoolean { key: option.key(), value });
+            }
             given.0.insert(option.key(), value.trim().to_owned());
         }
         if let Some(word) = bare {
@@ -203,7 +254,16 @@ impl Given {
 
     /// Whether the value is `true`; `None` when the option was not given.
     pub fn truth(&self, key: &str) -> Option<bool> {
-        self.value(key).map(|value| value.eq_ignore_ascii_case("true"))
+        self.value(key).and_then(boolean)
+    }
+}
+
+/// RocketMQ's tool reads every word but `true` as false. So `yes` and `1` can mean neither.
+fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
     }
 }
 
@@ -256,6 +316,7 @@ mod tests {
         Opt::value("t", "topic", "").required(),
         Opt::value("", "attributes", ""),
         Opt::flag("m", "moreStats", ""),
+        Opt::boolean("o", "order", ""),
     ];
 
     fn parse(line: &str) -> Result<Given, Misuse> {
@@ -308,6 +369,15 @@ mod tests {
         }
         assert_eq!(meant("--cluster C"), Some("clusterName"));
         assert_eq!(meant("-c C -x"), None);
+    }
+
+    #[test]
+    fn a_mistyped_boolean_is_refused() {
+        let read =
+            |value| parse(&format!("-c C -t T -o {value}")).ok().map(|given| given.truth("o").unwrap());
+        assert_eq!(["true", "TRUE"].map(read), [Some(true); 2]);
+        assert_eq!(["False", "no", "off", "0"].map(read), [Some(false); 4]);
+        assert_eq!(["yes", "on", "1", "ture"].map(read), [None; 4]);
     }
 
     #[test]

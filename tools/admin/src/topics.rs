@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use daemon::suggestion;
 use protocol::body::{
-    OffsetWrapper, TopicConfig, TopicConfigAndQueueMapping, TopicList, TopicOffset, TopicStatsTable,
+    OffsetWrapper, TopicConfig, TopicConfigSerializeWrapper, TopicList, TopicOffset, TopicStatsTable,
 };
 use protocol::header::{
-    CreateTopicRequestHeader, GetKVConfigRequestHeader, GetKVConfigResponseHeader,
-    GetTopicConfigRequestHeader, GetTopicStatsInfoRequestHeader, PutKVConfigRequestHeader,
-    QueryTopicConsumeByWhoRequestHeader,
+    CreateTopicRequestHeader, DeleteKVConfigRequestHeader, GetKVConfigRequestHeader,
+    GetKVConfigResponseHeader, GetTopicConfigRequestHeader, GetTopicStatsInfoRequestHeader,
+    PutKVConfigRequestHeader, QueryTopicConsumeByWhoRequestHeader,
 };
 use protocol::{RemotingCommand, RequestCode, ResponseCode, perm, topic};
 
@@ -103,17 +103,29 @@ pub(crate) fn added_attributes(topic: TopicConfig) -> TopicConfig {
     TopicConfig { attributes, ..topic }
 }
 
-/// The topic as the broker has it; `None` when it has none, or does not know the request, as before RocketMQ 5.
+/// Whether producers choose the queue by a key, so that a change of the queues moves keys.
+pub(crate) fn is_ordered(config: &TopicConfig) -> bool {
+    config.order
+        || config.attributes.get(topic::MESSAGE_TYPE).is_some_and(|kind| kind == "FIFO" || kind == "LITE")
+}
+
+/// The topic as the broker has it; `None` when it has none.
 pub(crate) async fn known_at(
     session: &Session,
     address: &str,
     topic: &str,
-) -> Result<Option<TopicConfigAndQueueMapping>, AdminError> {
+) -> Result<Option<TopicConfig>, AdminError> {
     let header = GetTopicConfigRequestHeader { topic: topic.into() };
     let request = RemotingCommand::request_with(RequestCode::GetTopicConfig, &header);
     match session.body_of(address, request).await {
         Ok(known) => Ok(Some(known)),
-        Err(AdminError::Refused { .. }) => Ok(None),
+        Err(error) if error.is(ResponseCode::TopicNotExist) => Ok(None),
+        // RocketMQ 4 lacks the request, and a user who may create a topic need not be allowed to read it.
+        Err(AdminError::Refused { .. }) => {
+            let request = RemotingCommand::request(RequestCode::GetAllTopicConfig);
+            let mut all: TopicConfigSerializeWrapper = session.body_of(address, request).await?;
+            Ok(all.topic_config_table.remove(topic))
+        }
         Err(error) => Err(error),
     }
 }
@@ -141,6 +153,29 @@ pub async fn put(session: &Session, address: &str, config: &TopicConfig) -> Resu
         .ask(address, RemotingCommand::request_with(RequestCode::UpdateAndCreateTopic, &header))
         .await
         .map(drop)
+}
+
+/// Checks that these masters and all name servers respond and accept the session's user, so that the deletion of a topic does not
+/// stop halfway. Changes nothing.
+pub async fn check_deletion(session: &Session, masters: &[String], topic: &str) -> Result<(), AdminError> {
+    for address in masters {
+        session.ask(address, RemotingCommand::request(RequestCode::GetSystemTopicListFromBroker)).await?;
+    }
+    // No such entry exists, and deleting it needs the same permission as deleting a route.
+    let header = DeleteKVConfigRequestHeader { namespace: "TOPIC_DELETION_CHECK".into(), key: topic.into() };
+    for address in session.name_servers()? {
+        let mut outcome =
+            session.ask(address, RemotingCommand::request_with(RequestCode::DeleteKvConfig, &header)).await;
+        if let Err(AdminError::Refused { code, remark, .. }) = &mut outcome
+            && ResponseCode::NoPermission == *code
+        {
+            remark.push_str(
+                " (name servers do not know the brokers' users: sign as their initAuthenticationUser)",
+            );
+        }
+        outcome?;
+    }
+    Ok(())
 }
 
 /// The offsets of a topic at one broker.

@@ -17,11 +17,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use protocol::body::BrokerData;
 use protocol::json::Json;
 
 use self::copy::FileCopy;
 use self::log_copy::LogCopy;
 use self::source::{Source, is_local};
+use crate::broker_options::{find, is_address};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
@@ -31,7 +33,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "backup",
     about: "Copy the stores of the replicas and masters that run on this machine.",
     options: &[
-        Opt::value("b", "brokerAddr", "the store of this broker").one_of(),
+        Opt::value("b", "brokerAddr", "the store of this broker (name or address)").one_of(),
         Opt::value("c", "clusterName", "a store of every broker name of this cluster")
             .one_of()
             .or_only_cluster(),
@@ -72,13 +74,18 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
 
 /// What the options name, each with its address on this machine.
 async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(String, Option<String>)>> {
-    if let Some(address) = call.given.value("b") {
-        return Ok(vec![(address.to_owned(), Some(address.to_owned()))]);
-    }
-    let brokers = call.session.cluster(call.given.need("c")).await?.into_iter().map(|broker| {
+    let on_this_machine = |broker: BrokerData| {
         let local = broker.broker_addrs.into_iter().filter(|(_, address)| is_local(address));
         (broker.broker_name, local.min_by_key(|(id, _)| *id != MASTER_ID).map(|(_, address)| address))
-    });
+    };
+    match call.given.value("b") {
+        Some(address) if is_address(address) => {
+            return Ok(vec![(address.to_owned(), Some(address.to_owned()))]);
+        }
+        Some(name) => return Ok(vec![on_this_machine(find(call.session, name).await?)]),
+        None => {}
+    }
+    let brokers = call.session.cluster(call.given.need("c")).await?.into_iter().map(on_this_machine);
     let lost = call
         .session
         .lost_brokers()

@@ -18,7 +18,8 @@ use crate::options::Opt;
 use crate::output::Shown;
 use crate::text::time_seconds;
 
-const BROKER: Opt = Opt::value("b", "brokerAddr", "at this broker").one_of();
+const BROKER: Opt =
+    Opt::value("b", "brokerAddr", "at this address, or at every process of this broker name").one_of();
 const CLUSTER: Opt = Opt::value("c", "clusterName", "at every broker of this cluster").one_of();
 const ACCOUNT: Opt = Opt::value("a", "accessKey", "name of the account").required();
 
@@ -35,7 +36,7 @@ pub(crate) const UPDATE: Command = Command {
         Opt::value("u", "defaultGroupPerm", "for groups that -g does not name"),
         Opt::value("t", "topicPerms", "eg: topicA=DENY,topicD=SUB"),
         Opt::value("g", "groupPerms", "eg: groupD=DENY,groupD=SUB"),
-        Opt::value("m", "admin", "whether it is an administrator (true|false) [default: false]"),
+        Opt::boolean("m", "admin", "whether it is an administrator (true|false) [default: false]"),
     ],
     run: |call| Box::pin(update(call)),
 };

@@ -10,7 +10,7 @@ use crate::options::Opt;
 use crate::output::{Output, Shown};
 use crate::warn;
 
-const BROKER: Opt = Opt::value("b", "brokerAddr", "at this broker").one_of();
+const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
 const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
 const SUBJECT: Opt = Opt::value("s", "subject", "the user, as User:name").required();
 const OPTIONS: &[Opt] = &[
@@ -67,8 +67,8 @@ pub(crate) const COPY: Command = Command {
     name: "copyAcl",
     about: "Copy ACLs from one broker to another.",
     options: &[
-        Opt::value("f", "fromBroker", "address of the source broker").required(),
-        Opt::value("t", "toBroker", "address of the target broker").required(),
+        Opt::broker("f", "fromBroker", "the source broker").required(),
+        Opt::broker("t", "toBroker", "the target broker").required(),
         Opt::value("s", "subjects", "the users, separated by commas [default: all]"),
     ],
     run: |call| Box::pin(copy(call)),

@@ -14,10 +14,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "brokerConsumeStats",
     about: "Show the offsets and lag of a broker's consumer groups.",
     options: &[
-        Opt::value("b", "brokerAddr", "address of the broker").required(),
+        Opt::broker("b", "brokerAddr", "the broker").required(),
         Opt::value("t", "timeoutMillis", "accepted for compatibility; no effect"),
         Opt::value("l", "level", "only queues with at least this lag"),
-        Opt::value("o", "order", "only ordered topics (true|false)"),
+        Opt::boolean("o", "order", "only ordered topics (true|false)"),
     ],
     run: |call| Box::pin(run(call)),
 };

@@ -13,7 +13,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "brokerStatus",
     about: "Show the runtime statistics of a broker.",
     options: &[
-        Opt::value("b", "brokerAddr", "of this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
         Opt::value("c", "clusterName", "of every broker of this cluster").one_of().or_only_cluster(),
     ],
     run: |call| Box::pin(run(call)),

@@ -20,7 +20,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("a", "amount", "how many messages a broker and round [default: 50]"),
         Opt::value("s", "size", "bytes of each [default: 128]"),
         Opt::value("c", "cluster", "only this cluster"),
-        Opt::value("p", "print log", "whether to print lines for a log (true|false)"),
+        Opt::boolean("p", "print log", "whether to print lines for a log (true|false)"),
         Opt::value("m", "machine room", "name that these lines carry [default: noname]"),
         Opt::value("i", "interval", "seconds between rounds [default: 10]"),
     ],

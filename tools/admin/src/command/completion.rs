@@ -5,7 +5,7 @@ use std::fmt::Write;
 use anyhow::bail;
 
 use crate::call::{Call, Command};
-use crate::commands::ALL;
+use crate::commands::all;
 use crate::options::{HELP, JSON, NAME_SERVERS, Opt};
 
 pub(crate) const COMMAND: Command = Command {
@@ -38,9 +38,9 @@ fn long(option: &Opt) -> Option<&'static str> {
 }
 
 fn bash() -> String {
-    let names: Vec<&str> = ALL.iter().map(|command| command.name).collect();
+    let names: Vec<&str> = all().map(|command| command.name).collect();
     let mut script = String::from("_mqadmin() {\n    local words\n    case \"${COMP_WORDS[1]}\" in\n");
-    for command in ALL {
+    for command in all() {
         let words: Vec<String> = options(command).filter_map(long).map(|name| format!("--{name}")).collect();
         let _ = writeln!(script, "        {}) words=\"{}\" ;;", command.name, words.join(" "));
     }
@@ -57,7 +57,7 @@ fn bash() -> String {
 fn fish() -> String {
     let quoted = |text: &str| text.replace('\\', "\\\\").replace('\'', "\\'");
     let mut script = String::from("complete -c mqadmin -f\n");
-    for command in ALL {
+    for command in all() {
         let (name, about) = (command.name, quoted(command.about));
         let _ = writeln!(script, "complete -c mqadmin -n __fish_use_subcommand -a {name} -d '{about}'");
         for option in options(command) {
@@ -91,6 +91,6 @@ mod tests {
                 "'__fish_seen_subcommand_from topicRoute' -s t -l topic -r -d 'name of the topic'\n"
             )
         );
-        assert!(ALL.iter().all(|command| fish.contains(&format!(" -a {} -d ", command.name))));
+        assert!(all().all(|command| fish.contains(&format!(" -a {} -d ", command.name))));
     }
 }

@@ -14,12 +14,20 @@ pub(crate) const COMMAND: Command = Command {
     about: "Print messages of a topic.",
     options: &[
         Opt::value("t", "topic", "name of the topic").required(),
-        Opt::value("b", "brokerName", "only of this broker"),
+        Opt::broker_name("b", "brokerName", "only of this broker"),
         Opt::value("i", "queueId", "only of this queue, with -b"),
         Opt::value("o", "offset", "start offset, with -b and -i"),
         Opt::value("g", "consumerGroup", "accepted for compatibility; no offset is committed"),
-        Opt::value("s", "beginTimestamp", "earliest store time"),
-        Opt::value("e", "endTimestamp", "latest store time"),
+        Opt::value(
+            "s",
+            "beginTimestamp",
+            "earliest store time: an age (15m), a time (2026-11-22T19:38) or milliseconds",
+        ),
+        Opt::value(
+            "e",
+            "endTimestamp",
+            "latest store time: an age (15m), a time (2026-11-22T19:38) or milliseconds",
+        ),
         Opt::value("c", "MessageNumber", "how many of each queue at most [default: 128]"),
     ],
     run: |call| Box::pin(run(call)),

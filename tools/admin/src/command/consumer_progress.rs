@@ -18,7 +18,7 @@ pub(crate) const COMMAND: Command = Command {
     options: &[
         Opt::value("g", "groupName", "only this group, queue by queue"),
         Opt::value("t", "topicName", "only this topic"),
-        Opt::value("s", "showClientIP", "also show which client has the queue (true|false)"),
+        Opt::boolean("s", "showClientIP", "also show which client has the queue (true|false)"),
         Opt::value("c", "cluster", "ask the brokers of this cluster or of this parent topic"),
     ],
     run: |call| Box::pin(run(call)),

@@ -14,10 +14,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "deleteSubGroup",
     about: "Delete a consumer group.",
     options: &[
-        Opt::value("b", "brokerAddr", "at this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
         Opt::value("c", "clusterName", "at every master of this cluster").one_of(),
         Opt::value("g", "groupName", "name of the group").required(),
-        Opt::value("r", "removeOffset", "also delete its offsets (true|false)"),
+        Opt::boolean("r", "removeOffset", "also delete its offsets (true|false)"),
     ],
     run: |call| Box::pin(run(call)),
 };
@@ -29,17 +29,21 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         clean_offset: call.given.truth("r").unwrap_or_default(),
     };
     let masters = call.masters().await?;
+    let cluster = call.given.value("c").filter(|_| !call.given.has("b"));
+    if let Some(cluster) = cluster {
+        delete_topic::check(call.session, cluster, &topic::retry_topic(group)).await?;
+    }
     warn_if_missing(&call, &masters, group).await;
     for address in masters {
         let request = RemotingCommand::request_with(RequestCode::DeleteSubscriptionGroup, &header);
         call.session.ask(&address, request).await?;
-        let of = match call.given.value("c").filter(|_| !call.given.has("b")) {
+        let of = match cluster {
             Some(cluster) => format!(" in cluster [{cluster}]"),
             None => String::new(),
         };
         writeln!(call.out, "delete subscription group [{group}] from broker [{address}]{of} success.")?;
     }
-    if let Some(cluster) = call.given.value("c").filter(|_| !call.given.has("b")) {
+    if let Some(cluster) = cluster {
         delete_topic::delete(call.session, cluster, &topic::retry_topic(group)).await?;
         delete_topic::delete(call.session, cluster, &topic::dlq_topic(group)).await?;
     }

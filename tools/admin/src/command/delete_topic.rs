@@ -1,5 +1,6 @@
 //! `deleteTopic`: deletes a topic at all masters of a cluster, then at the name servers.
 
+use anyhow::Context;
 use protocol::header::{
     DeleteKVConfigRequestHeader, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
 };
@@ -27,6 +28,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         Ok(route) => route.broker_datas.iter().all(|broker| broker.cluster != cluster),
         Err(error) => error.is(ResponseCode::TopicNotExist),
     };
+    check(call.session, cluster, topic).await?;
     delete(call.session, cluster, topic).await?;
     // A light queue has no route.
     if is_missing && !protocol::light::is_light(topic) {
@@ -36,6 +38,13 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     writeln!(call.out, "delete topic [{topic}] from cluster [{cluster}] success.")?;
     writeln!(call.out, "delete topic [{topic}] from NameServer success.")?;
     Ok(())
+}
+
+/// Fails if [`delete`] would stop halfway.
+pub(super) async fn check(session: &Session, cluster: &str, topic: &str) -> anyhow::Result<()> {
+    topics::check_deletion(session, &session.masters(cluster).await?, topic)
+        .await
+        .context("nothing was deleted")
 }
 
 /// Deletes a topic everywhere: from the brokers first, or they would register it again.

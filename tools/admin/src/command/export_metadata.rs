@@ -17,7 +17,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("c", "clusterName", "of this cluster: numbers of queues are summed over its brokers")
             .one_of()
             .or_only_cluster(),
-        Opt::value("b", "brokerAddr", "of this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
         Opt::value("f", "filePath", "directory of the file [default: /tmp/rocketmq/export]"),
         Opt::flag("t", "topic", "only topics"),
         Opt::flag("g", "subscriptionGroup", "only consumer groups"),

@@ -14,7 +14,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "getBrokerConfig",
     about: "Show the configuration of a broker.",
     options: &[
-        Opt::value("b", "brokerAddr", "of this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
         Opt::value("c", "clusterName", "of every broker of this cluster").one_of().or_only_cluster(),
     ],
     run: |call| Box::pin(run(call)),

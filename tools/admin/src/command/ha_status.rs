@@ -16,7 +16,7 @@ pub(crate) const COMMAND: Command = Command {
     about: "Show the replication of a master to its slaves.",
     options: &[
         Opt::value("c", "clusterName", "of every master of this cluster").one_of().or_only_cluster(),
-        Opt::value("b", "brokerAddr", "of this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
         Opt::value("i", "interval", "refresh interval in seconds"),
     ],
     run: |call| Box::pin(run(call)),

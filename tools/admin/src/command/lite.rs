@@ -25,7 +25,7 @@ pub(crate) const BROKER_INFO: Command = Command {
     name: "getBrokerLiteInfo",
     about: "Show the numbers of light queues and lite subscriptions of brokers.",
     options: &[
-        Opt::value("b", "brokerAddr", "of this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
         Opt::value("c", "cluster", "of every master of this cluster").one_of().or_only_cluster(),
         Opt::flag("d", "showDetail", "also show the parent topics and their groups"),
     ],
@@ -81,7 +81,7 @@ pub(crate) const DISPATCH: Command = Command {
         PARENT,
         GROUP,
         Opt::value("c", "clientId", "for this client; Trireme looks for all clients of the group"),
-        Opt::value("b", "brokerName", "only at the broker with this name"),
+        Opt::broker_name("b", "brokerName", "only at this broker"),
     ],
     run: |call| Box::pin(dispatch(call)),
 };

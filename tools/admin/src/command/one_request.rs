@@ -55,7 +55,7 @@ pub(crate) const ADD_REPLICA: Command = Command {
     name: "addReplica",
     about: "Add a replica to a Raft group; it votes when it has caught up.",
     options: &[
-        Opt::value("b", "brokerAddr", "address of any replica").required(),
+        Opt::broker("b", "brokerAddr", "the group, or any replica").required(),
         Opt::value("i", "node", "name of the new replica, such as n3").required(),
         Opt::value("a", "raftAddr", "host:port of its Raft transport").required(),
         Opt::flag("", "standby", "it copies everything and never votes, as at a second site"),
@@ -77,7 +77,7 @@ pub(crate) const UPDATE_REPLICA: Command = Command {
     name: "updateReplica",
     about: "Make a replica of a Raft group a standby, or a voter.",
     options: &[
-        Opt::value("b", "brokerAddr", "address of any replica").required(),
+        Opt::broker("b", "brokerAddr", "the group, or any replica").required(),
         Opt::value("i", "node", "name of the replica, such as n3").required(),
         Opt::value("", "standby", "true takes its vote; false gives it one when it has caught up").required(),
     ],
@@ -105,7 +105,7 @@ pub(crate) const REMOVE_REPLICA: Command = Command {
     name: "removeReplica",
     about: "Remove a replica from a Raft group.",
     options: &[
-        Opt::value("b", "brokerAddr", "address of any replica").required(),
+        Opt::broker("b", "brokerAddr", "the group, or any replica").required(),
         Opt::value("i", "node", "name of the replica, such as n1").required(),
     ],
     run: |call| {
@@ -121,7 +121,7 @@ pub(crate) const TRANSFER_LEADER: Command = Command {
     name: "transferLeader",
     about: "Transfer the leadership of a Raft group.",
     options: &[
-        Opt::value("b", "brokerAddr", "address of any replica").required(),
+        Opt::broker("b", "brokerAddr", "the group, or any replica").required(),
         Opt::value("i", "node", "name of the new leader; by default the replica with the longest log"),
     ],
     run: |call| {
@@ -137,7 +137,7 @@ pub(crate) const TRANSFER_LEADER: Command = Command {
 pub(crate) const TRUST_REPLICA: Command = Command {
     name: "trustReplica",
     about: "Let a replica that may lack entries vote, when the others are gone for good. Entries that only they had are lost.",
-    options: &[Opt::value("b", "brokerAddr", "address of the replica").required()],
+    options: &[Opt::process("b", "brokerAddr", "address of the replica").required()],
     run: |call| {
         let request = RemotingCommand::request(RequestCode::RaftTrustReplica);
         let done = format!("replica {} votes again.", call.given.need("b"));
@@ -150,7 +150,7 @@ pub(crate) const FINALIZE_UPGRADE: Command = Command {
     name: "finalizeUpgrade",
     about: "Raise the version of Raft groups after every replica is upgraded. This enables new features, and ends the chance of a rollback.",
     options: &[
-        Opt::value("b", "brokerAddr", "the group of this replica").one_of(),
+        Opt::broker("b", "brokerAddr", "the group of this replica").one_of(),
         Opt::value("c", "clusterName", "every group of this cluster").one_of(),
     ],
     run: |call| {
@@ -160,7 +160,7 @@ pub(crate) const FINALIZE_UPGRADE: Command = Command {
 };
 
 const MASTERS: &[Opt] = &[
-    Opt::value("b", "brokerAddr", "at this broker"),
+    Opt::broker("b", "brokerAddr", "at this broker"),
     Opt::value("c", "cluster", "at every master of this cluster [default: all clusters]"),
 ];
 
@@ -182,7 +182,7 @@ pub(crate) const DELETE_EXPIRED_COMMIT_LOG: Command = Command {
     name: "deleteExpiredCommitLog",
     about: "Delete expired commit log segments now.",
     options: &[
-        Opt::value("b", "brokerAddr", "at this broker"),
+        Opt::broker("b", "brokerAddr", "at this broker"),
         Opt::value("c", "cluster", "at every broker of this cluster [default: all clusters]"),
     ],
     run: |call| {
@@ -201,7 +201,7 @@ pub(crate) const CLONE_GROUP_OFFSET: Command = Command {
         Opt::value("s", "srcGroup", "source group").required(),
         Opt::value("d", "destGroup", "target group").required(),
         Opt::value("t", "topic", "name of the topic").required(),
-        Opt::value("o", "offline", "whether that group may be offline (true|false)"),
+        Opt::boolean("o", "offline", "whether that group may be offline (true|false)"),
     ],
     run: |call| {
         let [from, to, topic] = ["s", "d", "t"].map(|option| call.given.need(option));

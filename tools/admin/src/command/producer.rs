@@ -10,7 +10,7 @@ use crate::output::Shown;
 pub(crate) const COMMAND: Command = Command {
     name: "producer",
     about: "Show the producers that are connected to a broker.",
-    options: &[Opt::value("b", "broker", "address of the broker").required()],
+    options: &[Opt::broker("b", "broker", "the broker").required()],
     run: |call| Box::pin(run(call)),
 };
 

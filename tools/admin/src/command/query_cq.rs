@@ -18,7 +18,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("q", "queue", "the queue").required(),
         Opt::value("i", "index", "offset in the queue").required(),
         Opt::value("c", "count", "how many units [default: 10]"),
-        Opt::value("b", "broker", "address of the broker"),
+        Opt::broker("b", "broker", "the broker"),
         Opt::value("g", "consumer", "also evaluate this group's filter"),
     ],
     run: |call| Box::pin(run(call)),

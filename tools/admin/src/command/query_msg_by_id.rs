@@ -21,7 +21,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("i", "msgId", "id of the message; several are separated by commas").required(),
         Opt::value("g", "consumerGroup", "with -d: let a client of this group consume it now"),
         Opt::value("d", "clientId", "with -g: the client"),
-        Opt::value("s", "sendMessage", "whether to send a copy of it to its topic (true|false)"),
+        Opt::boolean("s", "sendMessage", "whether to send a copy of it to its topic (true|false)"),
         Opt::value("u", "unitName", "accepted for compatibility; no effect"),
         Opt::value("f", "bodyFormat", "also print the body, in this character set (UTF-8)"),
         Opt::value("c", "cluster", "ask the brokers of this cluster or of this parent topic"),

@@ -16,8 +16,16 @@ pub(crate) const COMMAND: Command = Command {
     options: &[
         Opt::value("t", "topic", "name of the topic").required(),
         Opt::value("k", "msgKey", "the key").required(),
-        Opt::value("b", "beginTimestamp", "earliest store time"),
-        Opt::value("e", "endTimestamp", "latest store time"),
+        Opt::value(
+            "b",
+            "beginTimestamp",
+            "earliest store time: an age (15m), a time (2026-11-22T19:38) or milliseconds",
+        ),
+        Opt::value(
+            "e",
+            "endTimestamp",
+            "latest store time: an age (15m), a time (2026-11-22T19:38) or milliseconds",
+        ),
         Opt::value("m", "maxNum", "how many at most [default: 64]"),
         Opt::value("c", "cluster", "ask the brokers of this cluster or of this parent topic"),
     ],

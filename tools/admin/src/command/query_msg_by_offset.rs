@@ -14,7 +14,7 @@ pub(crate) const COMMAND: Command = Command {
     about: "Show the message at one offset of a queue.",
     options: &[
         Opt::value("t", "topic", "name of the topic").required(),
-        Opt::value("b", "brokerName", "name of the broker").required(),
+        Opt::broker_name("b", "brokerName", "the broker").required(),
         Opt::value("i", "queueId", "the queue").required(),
         Opt::value("o", "offset", "offset in the queue").required(),
         Opt::value("f", "bodyFormat", "also print the body, in this character set (UTF-8)"),

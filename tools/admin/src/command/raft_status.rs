@@ -16,7 +16,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "raftStatus",
     about: "Show the replicas of a Raft group: role, term, log position and lag.",
     options: &[
-        Opt::value("b", "brokerAddr", "as this replica sees it").one_of(),
+        Opt::broker("b", "brokerAddr", "as this replica sees it").one_of(),
         Opt::value("c", "clusterName", "every replica of this cluster").one_of().or_only_cluster(),
     ],
     run: |call| Box::pin(run(call)),

@@ -13,7 +13,7 @@ use crate::session::Session;
 pub(crate) const COMMAND: Command = Command {
     name: "ready",
     about: "Check that a server is ready: a replica must vote and have caught up. Needs no user.",
-    options: &[Opt::value("a", "address", "host:port of a broker or a name server").required()],
+    options: &[Opt::process("a", "address", "host:port of a broker or a name server").required()],
     run: |call| Box::pin(run(call)),
 };
 

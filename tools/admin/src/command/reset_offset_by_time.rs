@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::ensure;
 use protocol::body::{MessageQueue, ResetOffsetBody};
 
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
-use crate::reset::Reset;
-use crate::text::{front, now_millis, parse_time};
+use crate::reset::{AT_END, Reset};
+use crate::text::{END, front, now_millis, parse_time};
 
 pub(crate) const COMMAND: Command = Command {
     name: "resetOffsetByTime",
@@ -16,11 +17,15 @@ pub(crate) const COMMAND: Command = Command {
     options: &[
         Opt::value("g", "group", "name of the group").required(),
         Opt::value("t", "topic", "name of the topic").required(),
-        Opt::value("s", "timestamp", "now, -1 (the end), milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS")
-            .required(),
-        Opt::value("f", "force", "allow offsets to move forward too (true|false) [default: true]"),
+        Opt::value(
+            "s",
+            "timestamp",
+            "start, end, now, an age (15m), a time (2026-11-22T19:38) or milliseconds",
+        )
+        .required(),
+        Opt::boolean("f", "force", "allow offsets to move forward too (true|false) [default: true]"),
         Opt::value("c", "cluster", "at the brokers of this cluster or of this parent topic"),
-        Opt::value("b", "broker", "with -q and -o: address of the one broker"),
+        Opt::broker("b", "broker", "with -q and -o: the one broker"),
         Opt::value("q", "queue", "with -b: the one queue"),
         Opt::value("o", "offset", "with -b and -q: the offset itself"),
     ],
@@ -30,7 +35,12 @@ pub(crate) const COMMAND: Command = Command {
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let given = call.given;
     let (group, topic, typed) = (given.need("g"), given.need("t"), given.need("s"));
-    let timestamp = parse_time(typed, now_millis(), &call.session.zone)?;
+    let timestamp =
+        if END.contains(&typed) { AT_END } else { parse_time(typed, now_millis(), &call.session.zone)? };
+    ensure!(
+        (given.has("b") && given.has("q")) || !(given.has("q") || given.has("o")),
+        "a reset of one queue needs both -b and -q; without them every queue would move to the time of -s"
+    );
     let is_force = given.truth("f").unwrap_or(true);
     let reset = Reset { group, topic, timestamp, is_force, cluster: given.value("c") };
     if let (Some(broker), Some(queue)) = (given.value("b"), given.number::<i32>("q")?) {

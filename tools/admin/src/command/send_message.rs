@@ -18,9 +18,9 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("p", "body", "body of the message").required(),
         Opt::value("k", "key", "its keys"),
         Opt::value("c", "tags", "its tag"),
-        Opt::value("b", "broker", "name of the broker, with -i"),
+        Opt::broker_name("b", "broker", "the broker, with -i"),
         Opt::value("i", "qid", "the queue, with -b"),
-        Opt::value("m", "msgTraceEnable", "whether to write a trace, for queryMsgTraceById (true|false)"),
+        Opt::boolean("m", "msgTraceEnable", "whether to write a trace, for queryMsgTraceById (true|false)"),
     ],
     run: |call| Box::pin(run(call)),
 };

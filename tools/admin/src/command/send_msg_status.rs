@@ -10,7 +10,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "sendMsgStatus",
     about: "Send messages to a broker and show its responses.",
     options: &[
-        Opt::value("b", "brokerName", "name of the broker").required(),
+        Opt::broker_name("b", "brokerName", "the broker").required(),
         Opt::value("s", "messageSize", "bytes of each message [default: 128]"),
         Opt::value("c", "count", "how many messages [default: 50]"),
     ],

@@ -11,7 +11,7 @@ pub(crate) const COMMAND: Command = Command {
     options: &[
         Opt::value("g", "group", "name of the group").required(),
         Opt::value("t", "topic", "name of the topic").required(),
-        Opt::value("f", "force", "force the reset (true|false) [default: true]"),
+        Opt::boolean("f", "force", "force the reset (true|false) [default: true]"),
         Opt::value("c", "cluster", "at the brokers of this cluster"),
     ],
     run: |call| Box::pin(run(call)),

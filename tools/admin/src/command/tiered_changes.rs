@@ -13,7 +13,7 @@ use crate::options::Opt;
 use crate::output::Shown;
 use crate::session::Session;
 
-const BROKER: Opt = Opt::value("b", "brokerAddr", "at this broker").one_of();
+const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
 const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
 const YES: Opt = Opt::flag("", "yes", "make the change; without it, only show it");
 

@@ -14,7 +14,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "tieredStatus",
     about: "Show tiered storage: what is local, what is in the object store, and how far uploads are behind.",
     options: &[
-        Opt::value("b", "brokerAddr", "as this broker sees it").one_of(),
+        Opt::broker("b", "brokerAddr", "as this broker sees it").one_of(),
         Opt::value("c", "clusterName", "every broker of this cluster").one_of().or_only_cluster(),
     ],
     run: |call| Box::pin(run(call)),

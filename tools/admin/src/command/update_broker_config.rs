@@ -10,9 +10,9 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateBrokerConfig",
     about: "Change a setting of a broker.",
     options: &[
-        Opt::value("b", "brokerAddr", "of this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
         Opt::value("c", "clusterName", "of every master of this cluster").one_of(),
-        Opt::value("a", "updateAllBroker", "with -c: of its slaves too (true|false)"),
+        Opt::boolean("a", "updateAllBroker", "with -c: of its slaves too (true|false)"),
         Opt::value("k", "key", "the key").required(),
         Opt::value("v", "value", "its new value"),
         Opt::flag("", "unset", "instead of -v: return to the value that the broker was started with"),

@@ -13,7 +13,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateSendLimit",
     about: "Limit the messages and bytes a second that each broker name accepts for a topic, or from a user.",
     options: &[
-        Opt::value("b", "brokerAddr", "on this broker, or its Raft group").one_of(),
+        Opt::broker("b", "brokerAddr", "on this broker, or its Raft group").one_of(),
         Opt::value("c", "clusterName", "on every broker of this cluster").one_of().or_only_cluster(),
         Opt::value("t", "topic", "the sends to this topic"),
         Opt::value("u", "user", "the sends of this user"),

@@ -12,7 +12,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateSubGroupList",
     about: "Create or change the consumer groups that a file lists.",
     options: &[
-        Opt::value("b", "brokerAddr", "at this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
         Opt::value("c", "clusterName", "at every master of this cluster").one_of().or_only_cluster(),
         Opt::value("f", "filename", "a JSON list of groups, or what exportMetadata -b -g wrote").required(),
     ],

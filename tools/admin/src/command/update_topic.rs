@@ -5,26 +5,27 @@ use protocol::{perm, sys_flag};
 
 use super::tiered_status;
 use crate::call::{Call, Command};
-use crate::options::Opt;
+use crate::defaults::{if_readable, warn_of_changes};
+use crate::options::{Given, Opt};
 use crate::output::Shown;
 use crate::session::Session;
-use crate::topics::{self, config_text, parse_attributes};
+use crate::topics::{self, config_text, is_ordered, parse_attributes};
 use crate::warn;
 
 pub(crate) const COMMAND: Command = Command {
     name: "updateTopic",
     about: "Create or change a topic.",
     options: &[
-        Opt::value("b", "brokerAddr", "at this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
         Opt::value("c", "clusterName", "at every master of this cluster").one_of().or_only_cluster(),
         Opt::value("a", "attributes", "attributes: +a=b,+c=d,-e"),
         Opt::value("t", "topic", "name of the topic").required(),
-        Opt::value("r", "readQueueNums", "queues for reading [default: 8]"),
-        Opt::value("w", "writeQueueNums", "queues for writing [default: 8]"),
+        Opt::value("r", "readQueueNums", "queues for reading [default: 8, and never fewer than it has]"),
+        Opt::value("w", "writeQueueNums", "queues for writing [default: 8, and never fewer than it has]"),
         Opt::value("p", "perm", "permission: 2 write, 4 read, 6 both"),
-        Opt::value("o", "order", "whether it is an ordered topic (true|false)"),
-        Opt::value("u", "unit", "whether it is a unit topic (true|false)"),
-        Opt::value("s", "hasUnitSub", "whether units subscribe to it (true|false)"),
+        Opt::boolean("o", "order", "whether it is an ordered topic (true|false)"),
+        Opt::boolean("u", "unit", "whether it is a unit topic (true|false)"),
+        Opt::boolean("s", "hasUnitSub", "whether units subscribe to it (true|false)"),
     ],
     run: |call| Box::pin(run(call)),
 };
@@ -33,22 +34,35 @@ pub(crate) const COMMAND: Command = Command {
 const QUEUES: i32 = 8;
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let config = config(&call)?;
+    let (given, name) = (call.given, call.given.need("t"));
+    let mut config = config_after(given, None)?;
     let masters = call.masters().await?;
-    let is_single = call.given.has("b");
-    let mut created = String::new();
+    let (is_single, sets_order) = (given.has("b"), config.order);
+    // An existing order configuration follows the write queues. Only -o creates one.
+    let has_order_conf = async || matches!(topics::order_conf(call.session, name).await, Ok(Some(_)));
+    let (mut created, mut ordered) = (String::new(), Vec::new());
     for address in &masters {
+        let known = if_readable(topics::known_at(call.session, address, name).await)?;
+        config = config_after(given, known.as_ref())?;
         topics::warn_of_stranded(call.session, address, &config).await;
         topics::put(call.session, address, &config).await?;
+        let is_resized =
+            known.as_ref().is_some_and(|known| known.write_queue_nums != config.write_queue_nums);
+        if sets_order || (config.order && is_resized && has_order_conf().await) {
+            ordered.push((address.as_str(), config.write_queue_nums));
+        }
+        if let Some(known) = known {
+            warn_of_changes(&format!("topic {name} at {address}"), &with_options(given, known)?, &config);
+        }
         if config.attributes.contains_key("+reserve.time") {
             warn_of_reserve_time(call.session, address).await;
         }
         created += &format!("create topic to {address} success.\n");
     }
     topics::warn_of_unread_queues(&config);
-    let order = match config.order {
-        true => Some(set_order(call.session, &config, &masters, is_single).await?),
-        false => None,
+    let order = match ordered.is_empty() {
+        false => Some(set_order(call.session, name, &ordered, sets_order && !is_single).await?),
+        true => None,
     };
     let of = if is_single { "broker" } else { "cluster" };
     let ordered = order.map(|conf| format!("set {of} orderConf. isOrder=true, orderConf=[{conf}]\n"));
@@ -68,45 +82,54 @@ async fn warn_of_reserve_time(session: &Session, address: &str) {
     }
 }
 
-fn config(call: &Call<'_>) -> anyhow::Result<TopicConfig> {
-    let given = call.given;
-    let mut config = TopicConfig::new(
-        given.need("t"),
-        given.number("r")?.unwrap_or(QUEUES),
-        given.number("w")?.unwrap_or(QUEUES),
-        given.number("p")?.unwrap_or(perm::READ | perm::WRITE),
-    );
-    config.attributes = given.value("a").map(parse_attributes).unwrap_or_default();
-    config.order = given.truth("o").unwrap_or_default();
-    config.topic_sys_flag = unit_flags(given.truth("u"), given.truth("s"));
-    Ok(config)
+/// The topic after the command. Omitted options have RocketMQ's defaults, unless these would take queues or ordering away.
+fn config_after(given: &Given, known: Option<&TopicConfig>) -> anyhow::Result<TopicConfig> {
+    let mut defaults = TopicConfig::new(given.need("t"), QUEUES, QUEUES, perm::READ | perm::WRITE);
+    if let Some(known) = known {
+        // More queues would move the keys of an ordered topic.
+        let least = if is_ordered(known) { 0 } else { QUEUES };
+        defaults.read_queue_nums = known.read_queue_nums.max(least);
+        // No default adds a write queue that consumers do not read.
+        defaults.write_queue_nums =
+            known.write_queue_nums.max(least.min(given.number("r")?.unwrap_or(least)));
+        defaults.order = known.order;
+    }
+    with_options(given, defaults)
 }
 
-fn unit_flags(is_unit: Option<bool>, has_unit_sub: Option<bool>) -> i32 {
-    let bit = |set: Option<bool>, bit: i32| if set.unwrap_or_default() { bit } else { 0 };
-    bit(is_unit, sys_flag::topic::UNIT) | bit(has_unit_sub, sys_flag::topic::UNIT_SUBSCRIPTION)
+fn with_options(given: &Given, mut config: TopicConfig) -> anyhow::Result<TopicConfig> {
+    for (key, bit) in [("u", sys_flag::topic::UNIT), ("s", sys_flag::topic::UNIT_SUBSCRIPTION)] {
+        match given.truth(key) {
+            Some(true) => config.topic_sys_flag |= bit,
+            Some(false) => config.topic_sys_flag &= !bit,
+            None => {}
+        }
+    }
+    Ok(TopicConfig {
+        read_queue_nums: given.number("r")?.unwrap_or(config.read_queue_nums),
+        write_queue_nums: given.number("w")?.unwrap_or(config.write_queue_nums),
+        perm: given.number("p")?.unwrap_or(config.perm),
+        order: given.truth("o").unwrap_or(config.order),
+        attributes: given.value("a").map(parse_attributes).unwrap_or_default(),
+        ..config
+    })
 }
 
-/// Writes the topic's order configuration at the name servers. Returns the part that is about `masters`.
+/// Writes the write queues of these masters into the topic's order configuration at the name servers, and returns that part of it.
+/// The other brokers stay in it, unless it is replaced.
 async fn set_order(
     session: &Session,
-    config: &TopicConfig,
-    masters: &[String],
-    is_single: bool,
+    topic: &str,
+    masters: &[(&str, i32)],
+    replaces: bool,
 ) -> anyhow::Result<String> {
-    let mut conf = String::new();
-    for address in masters {
+    let mut whole = topics::order_conf(session, topic).await?.filter(|_| !replaces).unwrap_or_default();
+    let mut part = String::new();
+    for &(address, queues) in masters {
         let broker = session.name_of(address).await?;
-        conf = topics::with_broker(&conf, &broker, config.write_queue_nums);
+        part = topics::with_broker(&part, &broker, queues);
+        whole = topics::with_broker(&whole, &broker, queues);
     }
-    let whole = match topics::order_conf(session, &config.topic_name).await? {
-        // A change at one broker keeps what the configuration has for the others.
-        Some(known) if is_single => conf.split(';').fold(known, |whole, part| {
-            let broker = part.split(':').next().unwrap_or(part);
-            topics::with_broker(&whole, broker, config.write_queue_nums)
-        }),
-        _ => conf.clone(),
-    };
-    topics::put_value(session, topics::ORDER_NAMESPACE, &config.topic_name, &whole).await?;
-    Ok(conf)
+    topics::put_value(session, topics::ORDER_NAMESPACE, topic, &whole).await?;
+    Ok(part)
 }

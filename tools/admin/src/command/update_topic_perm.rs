@@ -1,9 +1,10 @@
 //! `updateTopicPerm`: changes whether a topic may be read and written.
 
 use anyhow::{Context, bail};
-use protocol::body::{QueueData, TopicConfig, TopicConfigAndQueueMapping};
+use protocol::body::{QueueData, TopicConfig};
 
 use crate::call::{Call, Command};
+use crate::defaults::if_readable;
 use crate::options::Opt;
 use crate::session::MASTER_ID;
 use crate::topics::{self, config_text, known_at};
@@ -12,7 +13,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateTopicPerm",
     about: "Change the permission of a topic.",
     options: &[
-        Opt::value("b", "brokerAddr", "at this broker").one_of(),
+        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
         Opt::value("c", "clusterName", "at every master of this cluster").one_of(),
         Opt::value("t", "topic", "name of the topic").required(),
         Opt::value("p", "perm", "permission: 2 write, 4 read, 6 both").required(),
@@ -41,7 +42,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
             writeln!(call.out, "new perm equals to the old one!")?;
             continue;
         }
-        let config = config(topic, queues, known_at(call.session, &address, topic).await?, perm);
+        let config = config(topic, queues, if_readable(known_at(call.session, &address, topic).await)?, perm);
         topics::put(call.session, &address, &config).await?;
         writeln!(call.out, "update topic perm from {} to {perm} in {address} success.", queues.perm)?;
         if single.is_some() {
@@ -52,12 +53,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
 }
 
 /// The topic with another permission. What the route does not show, such as the order, would otherwise be lost.
-fn config(
-    topic: &str,
-    queues: &QueueData,
-    known: Option<TopicConfigAndQueueMapping>,
-    perm: i32,
-) -> TopicConfig {
+fn config(topic: &str, queues: &QueueData, known: Option<TopicConfig>, perm: i32) -> TopicConfig {
     let routed = TopicConfig {
         topic_sys_flag: queues.topic_sys_flag,
         ..TopicConfig::new(topic, queues.read_queue_nums, queues.write_queue_nums, perm)
@@ -82,12 +78,8 @@ mod tests {
     #[test]
     fn another_permission_changes_nothing_else() {
         let queues = QueueData { read_queue_nums: 8, write_queue_nums: 8, ..QueueData::default() };
-        let known = TopicConfigAndQueueMapping {
-            order: true,
-            read_queue_nums: 8,
-            write_queue_nums: 4,
-            ..TopicConfigAndQueueMapping::default()
-        };
+        let known =
+            TopicConfig { order: true, read_queue_nums: 8, write_queue_nums: 4, ..TopicConfig::default() };
         let changed = config("T", &queues, Some(known), 4);
         assert_eq!(changed, TopicConfig { order: true, ..TopicConfig::new("T", 8, 4, 4) });
         assert_eq!(config("T", &queues, None, 4), TopicConfig::new("T", 8, 8, 4));

@@ -11,7 +11,7 @@ use crate::options::Opt;
 use crate::output::Shown;
 use crate::warn;
 
-const BROKER: Opt = Opt::value("b", "brokerAddr", "at this broker").one_of();
+const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
 const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
 const NAME: Opt = Opt::value("u", "username", "name of the user").required();
 const KIND: Opt = Opt::value("t", "userType", "Super or Normal");
@@ -72,8 +72,8 @@ pub(crate) const COPY: Command = Command {
     name: "copyUser",
     about: "Copy users from one broker to another.",
     options: &[
-        Opt::value("f", "fromBroker", "address of the source broker").required(),
-        Opt::value("t", "toBroker", "address of the target broker").required(),
+        Opt::broker("f", "fromBroker", "the source broker").required(),
+        Opt::broker("t", "toBroker", "the target broker").required(),
         Opt::value("u", "usernames", "user names, separated by commas [default: all]"),
     ],
     run: |call| Box::pin(copy(call)),

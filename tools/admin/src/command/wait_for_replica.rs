@@ -23,7 +23,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "waitForReplica",
     about: "Wait until a replica votes and has caught up with its leader.",
     options: &[
-        Opt::value("b", "brokerAddr", "address of the replica").required(),
+        Opt::process("b", "brokerAddr", "address of the replica").required(),
         Opt::value("t", "timeout", "timeout in seconds [default: 600]"),
     ],
     run: |call| Box::pin(run(call)),

@@ -10,7 +10,7 @@ use protocol::{Header, RemotingCommand, RequestCode};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 
-const OPTIONS: &[Opt] = &[Opt::value("b", "brokerName", "name of the broker").required()];
+const OPTIONS: &[Opt] = &[Opt::broker_name("b", "brokerName", "the broker").required()];
 
 pub(crate) const WIPE: Command = Command {
     name: "wipeWritePerm",

@@ -10,8 +10,9 @@ use protocol::body::BrokerData;
 use protocol::{RemotingCommand, RequestCode, perm};
 
 use super::neighbours::{Holdings, Neighbours};
-use super::tables::{Missing, Step, Tables};
-use super::{BROKER, DRY_RUN, PERMISSION, find, master_of, say, set_permission};
+use super::tables::{Missing, SETTING, Step, Tables};
+use super::{BROKER, DRY_RUN, PERMISSION, joined, master_of, note_if_temporary, say, set_permission};
+use crate::broker_options::find;
 use crate::call::{Call, Command};
 use crate::doctor::words::{list, several};
 use crate::options::Opt;
@@ -20,11 +21,11 @@ use crate::session::Session;
 
 pub(crate) const COMMAND: Command = Command {
     name: "addBroker",
-    about: "Give a new broker name the users, ACLs, groups, send limits and topics of its cluster, and open it to producers.",
+    about: "Give a new broker name the settings, users, ACLs, groups, send limits and topics of its cluster, and open it to producers.",
     options: &[
         BROKER,
         DRY_RUN,
-        Opt::value("f", "fromBroker", "copy only from this broker name [default: all of the cluster]"),
+        Opt::broker_name("f", "fromBroker", "copy only from this broker [default: all of the cluster]"),
         Opt::value(
             "",
             "broadcastWait",
@@ -72,9 +73,11 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let waits = is_closed && wait > 0 && has_broadcasting(session, &others).await;
     let mut lines =
         Vec::from_iter(is_closed.then(|| format!("Keep it closed to producers: {PERMISSION}={closed}.")));
-    lines.extend(
-        missing.steps.iter().map(|step| format!("Give it {}: {}.", counted(step), list(&step.names))),
-    );
+    lines.extend(missing.steps.iter().map(|step| {
+        // No setting changes without being named.
+        let names = if step.noun == SETTING { joined(&step.names) } else { list(&step.names) };
+        format!("Give it {}: {names}.", counted(step))
+    }));
     lines.extend(waits.then(|| format!("Wait {wait} s, in which broadcasting consumers find its queues.")));
     lines.extend(is_closed.then(|| format!("Open it to producers: {PERMISSION}={open}.")));
     say(out, format!("Plan for {name}:{}", if lines.is_empty() { " nothing is missing." } else { "" }))?;
@@ -169,7 +172,7 @@ async fn copy(
             let slaves = if request.code == RequestCode::UpdateBrokerConfig.number() { slaves } else { &[] };
             for address in slaves.iter().map(String::as_str).chain([address]) {
                 let response = session.ask(address, request.clone()).await;
-                response.with_context(|| format!("cannot give it {what}"))?;
+                note_if_temporary(out, address, response.with_context(|| format!("cannot give it {what}"))?)?;
             }
         }
         say(out, format!("Gave it {what}."))?;

@@ -13,16 +13,16 @@ use protocol::header::route_request;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, perm, topic};
 use tokio::time::{Instant, sleep};
 
-use super::neighbours::{Holdings, Neighbours, is_ordered, is_static};
-use super::{
-    BROKER, DRY_RUN, PERMISSION, broadcasting, find, joined, master_of, order_note, say, set_permission,
-};
+use super::neighbours::{Holdings, Neighbours, is_static};
+use super::{BROKER, DRY_RUN, PERMISSION, broadcasting, joined, master_of, order_note, say, set_permission};
+use crate::broker_options::find;
 use crate::call::{Call, Command};
 use crate::doctor::words::{several, span};
 use crate::options::Opt;
 use crate::output::Output;
 use crate::sentence;
-use crate::session::Session;
+use crate::session::{MASTER_ID, Session};
+use crate::topics::is_ordered;
 
 pub(crate) const COMMAND: Command = Command {
     name: "drainBroker",
@@ -31,6 +31,11 @@ pub(crate) const COMMAND: Command = Command {
         BROKER,
         DRY_RUN,
         Opt::value("", "ignoreGroups", "give up the lag of these groups, separated by commas"),
+        Opt::flag(
+            "",
+            "abandonTopics",
+            "continue although the producers of some topics have no other broker name",
+        ),
         Opt::value("", "quietTime", "seconds without a new message before the end [default: 40]"),
         Opt::value("t", "timeout", "fail after so many seconds [default: none]"),
     ],
@@ -98,6 +103,17 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         say(out, note)?;
     }
     drain.name_what_stays(out, &own, &counted)?;
+    let is_confirmed = given.has("abandonTopics") || !own.is_open;
+    let cut_off = if is_confirmed { Vec::new() } else { drain.topics_cut_off(&own).await? };
+    if !cut_off.is_empty() {
+        let refusal = format!(
+            "{name} stays open, because sends to these topics would fail: {}. Give each to another broker name with \
+             mqadmin updateTopic -b NAME -t TOPIC, or all with mqadmin addBroker -b NAME -f {name}. To give them up, add --abandonTopics",
+            joined(cut_off)
+        );
+        ensure!(given.has(DRY_RUN.key()), refusal);
+        say(out, format!("Note: {refusal}"))?;
+    }
     if given.has(DRY_RUN.key()) {
         say(out, if left.is_empty() { "Nothing waits now." } else { "Waiting now:" })?;
         left.iter().try_for_each(|line| say(out, format!("  {line}")))?;
@@ -118,6 +134,34 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
 }
 
 impl Drain<'_> {
+    /// The topics whose producers can send now, and could not without this broker name.
+    async fn topics_cut_off<'h>(&self, own: &'h Holdings) -> anyhow::Result<Vec<&'h str>> {
+        let mut names = Vec::new();
+        for (name, config) in
+            own.topics.iter().filter(|(name, _)| !topic::is_retry(name) && !topic::is_dlq(name))
+        {
+            let route = match self.session.route(name).await {
+                Err(error) if error.is(ResponseCode::TopicNotExist) => continue,
+                route => route?,
+            };
+            let has_master = |name: &&String| {
+                route
+                    .broker_datas
+                    .iter()
+                    .any(|one| one.broker_name == **name && one.broker_addrs.contains_key(&MASTER_ID))
+            };
+            let writable = route
+                .queue_datas
+                .iter()
+                .filter(|queues| perm::is_writable(queues.perm) && queues.write_queue_nums > 0);
+            let takers = Vec::from_iter(writable.map(|queues| &queues.broker_name).filter(has_master));
+            if takers.contains(&&self.name) && (takers.len() == 1 || is_static(config)) {
+                names.push(name.as_str());
+            }
+        }
+        Ok(names)
+    }
+
     /// Counts until nothing is left. Returns the last count.
     async fn wait(
         &mut self,

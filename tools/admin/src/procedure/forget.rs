@@ -20,7 +20,7 @@ use crate::session::{lost_in, lost_request, read_body};
 pub(crate) const COMMAND: Command = Command {
     name: "forgetBroker",
     about: "Forget a broker name that is gone for good: it no longer counts as down, and another Raft group may take it.",
-    options: &[Opt::value("b", "brokerName", "the broker name").required(), DRY_RUN],
+    options: &[Opt::broker_name("b", "brokerName", "the broker").required(), DRY_RUN],
     run: |call| Box::pin(run(call)),
 };
 

@@ -8,12 +8,13 @@ mod broadcasting;
 pub(crate) mod drain;
 pub(crate) mod forget;
 mod neighbours;
+mod settings;
 mod tables;
 
 use std::fmt::Display;
 
 use anyhow::{Context, anyhow};
-use daemon::{Properties, suggestion};
+use daemon::Properties;
 use protocol::body::{BrokerData, KVTable};
 use protocol::header::GetKVListByNamespaceRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
@@ -23,8 +24,7 @@ use crate::output::Output;
 use crate::session::{MASTER_ID, Session};
 use crate::topics::ORDER_NAMESPACE;
 
-const BROKER: Opt =
-    Opt::value("b", "brokerName", "the broker name, or the address of one of its processes").required();
+const BROKER: Opt = Opt::broker_name("b", "brokerName", "the broker").required();
 const DRY_RUN: Opt = Opt::flag("", "dryRun", "show the plan, and change nothing");
 
 /// The key by which a broker name takes sends.
@@ -38,16 +38,6 @@ fn say(out: &mut dyn Output, line: impl Display) -> anyhow::Result<()> {
 
 fn joined<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
-}
-
-/// The broker name that has this name or address now.
-async fn find(session: &Session, wanted: &str) -> anyhow::Result<BrokerData> {
-    let all = session.cluster_info().await?.broker_addr_table;
-    let by_address = || all.values().find(|one| one.broker_addrs.values().any(|address| address == wanted));
-    all.get(wanted).or_else(by_address).cloned().ok_or_else(|| {
-        let hint = suggestion::hint(wanted, all.keys().map(String::as_str));
-        anyhow!("{wanted} is not registered at the name server: start it, or see mqadmin clusterList{hint}")
-    })
 }
 
 /// The address of its leader or master.
@@ -71,8 +61,16 @@ async fn set_permission(
 ) -> anyhow::Result<()> {
     let request = setting(PERMISSION, permission.to_string());
     let response = session.ask(address, request).await;
-    let remark = response.with_context(|| format!("cannot set {PERMISSION}={permission}"))?.remark;
-    let temporary = remark.filter(|remark| remark.contains("until the next start"));
+    note_if_temporary(
+        out,
+        address,
+        response.with_context(|| format!("cannot set {PERMISSION}={permission}"))?,
+    )
+}
+
+/// Passes on a broker's remark that it cannot keep a changed setting.
+fn note_if_temporary(out: &mut dyn Output, address: &str, response: RemotingCommand) -> anyhow::Result<()> {
+    let temporary = response.remark.filter(|remark| remark.contains("until the next start"));
     temporary.map_or(Ok(()), |remark| say(out, format!("Note: at {address}, {remark}")))
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::queue_mapping;
 use diagnostics::GroupsByTopic;
 use protocol::body::{BrokerData, ConsumerOffsetSerializeWrapper, SubscriptionGroupWrapper, TopicConfig};
-use protocol::{RemotingCommand, RequestCode, light, perm, topic};
+use protocol::{RemotingCommand, RequestCode, light, perm};
 
 use super::PERMISSION;
 use crate::error::AdminError;
@@ -104,10 +104,4 @@ impl Neighbours {
 /// Whether each queue of the topic exists on one broker name only.
 pub(super) fn is_static(config: &TopicConfig) -> bool {
     config.attributes.contains_key(queue_mapping::ATTRIBUTE)
-}
-
-/// Whether producers choose the queue by a key, so that a change of the queues moves keys.
-pub(super) fn is_ordered(config: &TopicConfig) -> bool {
-    config.order
-        || config.attributes.get(topic::MESSAGE_TYPE).is_some_and(|kind| kind == "FIFO" || kind == "LITE")
 }

@@ -16,15 +16,17 @@ use protocol::body::{
 use protocol::header::UpdateGroupForbiddenRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
 
-use super::neighbours::{Holdings, is_ordered, is_static};
-use super::{joined, setting};
+use super::neighbours::{Holdings, is_static};
+use super::{joined, setting, settings};
 use crate::command::{acls, users};
 use crate::error::AdminError;
 use crate::session::{Session, read_body};
-use crate::topics::added_attributes;
+use crate::topics::{added_attributes, is_ordered};
 
 /// The most topics or groups of one request.
 const BATCH_MAX: usize = 100;
+/// The noun of the step that copies settings.
+pub(super) const SETTING: &str = "setting";
 
 /// All tables of one broker name.
 pub(super) struct Tables<'a> {
@@ -105,13 +107,18 @@ impl<'a> Tables<'a> {
             "it lacks the accounts {}, whose secrets no request returns: give it aclEnable=true and the plain_acl.yml of the others",
             joined(&accounts)
         );
-        let mut notes = Vec::new();
-        for key in ["authenticationEnabled", "authorizationEnabled", "enableLmq", "enableMultiDispatch"] {
-            let is_on = |tables: &Self| tables.settings.get(key) == Some("true");
-            if sources.iter().any(is_on) && !is_on(self) {
-                notes.push(format!("the others have {key}=true, and it has not"));
-            }
-        }
+        let is_in_use =
+            self.holdings.topics.keys().any(|name| !topic::is_retry(name) && !topic::is_dlq(name));
+        let theirs = Vec::from_iter(sources.iter().map(|source| &source.settings));
+        let settings::Differences { copied, mut notes } =
+            settings::compare(&self.settings, &theirs, is_in_use);
+        let settings = Step {
+            noun: SETTING,
+            names: copied.iter().map(|(key, value)| format!("{key}={value}")).collect(),
+            requests: vec![
+                RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(copied.to_text()),
+            ],
+        };
         let topics = self.topics(sources, &mut notes);
         let has_topic = |name: &str| self.holdings.topics.contains_key(name) || topics.contains_key(name);
         let offsets = self.offsets(consuming.iter().filter(|(name, _)| has_topic(name)))?;
@@ -129,8 +136,6 @@ impl<'a> Tables<'a> {
         // Consumers come as soon as the topics exist.
         let (users, acls, groups) = (self.users(sources)?, self.acls(sources), self.groups(sources));
         let own_groups = &self.holdings.groups.subscription_group_table;
-        let is_in_use =
-            self.holdings.topics.keys().any(|name| !topic::is_retry(name) && !topic::is_dlq(name));
         let overwritten = (groups.names.iter().filter(|name| own_groups.contains_key(*name)))
             .chain(users.names.iter().filter(|name| self.users.iter().any(|own| own.username == **name)))
             .chain(
@@ -142,6 +147,7 @@ impl<'a> Tables<'a> {
             .cloned()
             .collect();
         let steps = [
+            settings,
             users,
             acls,
             groups,

@@ -33,7 +33,7 @@ pub(crate) const COMMAND: Command = Command {
             "the FIFO group, where a line has none: keeps the order of the lines",
         ),
         Opt::value("p", "properties", "user properties of every message: a=b,c=d"),
-        Opt::value("b", "broker", "send only to this broker name"),
+        Opt::broker_name("b", "broker", "send only to this broker"),
         Opt::value("i", "qid", "send only to queues with this id"),
         Opt::flag("", "newIds", "give the messages new ids instead of those in the JSON lines"),
         Opt::value("", "maxMessageSize", "the longest body in bytes [default: 4194304]"),

@@ -42,7 +42,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::flag("e", "exit", "stop at the current end instead of waiting for new messages"),
         Opt::value("c", "count", "stop after N messages"),
         Opt::value("s", "subExpression", "only these tags: TagA || TagB"),
-        Opt::value("b", "broker", "only the queues of this broker name"),
+        Opt::broker_name("b", "broker", "only the queues of this broker"),
         Opt::value("i", "qid", "only the queues with this id"),
         Opt::flag("v", "verbose", "print time, queue, offset, id and properties above each body"),
         TIMEOUT,

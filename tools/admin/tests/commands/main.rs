@@ -2,7 +2,9 @@
 
 mod accounts;
 mod backup;
+mod changes;
 mod doctor;
+mod grammar;
 mod messages;
 mod pipes;
 mod ports;

@@ -99,7 +99,8 @@ fn a_drain_waits_for_every_kind_of_message_and_names_what_is_lost() {
         waiting.iter().chain(&lost).all(|line| plan.contains(line)) && !plan.contains("for group billing")
     });
     assert!(is_writable(&terminal, 0));
-    let drain = terminal.run("drainBroker -b a --quietTime 0 -t 0 --ignoreGroups elsewhere", b"");
+    let drain =
+        terminal.run("drainBroker -b a --quietTime 0 -t 0 --ignoreGroups elsewhere --abandonTopics", b"");
     assert!(
         drain.code == 1 && drain.errors.contains(waiting[0]) && !drain.errors.contains("elsewhere"),
         "{drain:?}"
@@ -210,4 +211,46 @@ fn an_added_broker_name_opens_only_with_the_tables_and_with_offsets_for_groups_t
     terminal.succeed(&format!("updateSubGroup -b {b} -g billing -r 16"), b"");
     let slip = terminal.run("addBroker a", b"");
     assert!(slip.code == 1 && slip.errors.contains("would be overwritten: billing"), "{slip:?}");
+}
+
+#[test]
+fn a_drain_stops_before_it_cuts_off_the_producers_of_a_topic() {
+    let terminal = Terminal::start(&["a", "b"], &[]);
+    for line in [
+        "updateTopic -b a -t payments",
+        "updateTopic -b a -t archive -p 4",
+        "updateTopic -b b -t payments -p 4",
+    ] {
+        terminal.succeed(line, b"");
+    }
+    let is_refused = || terminal.succeed("drainBroker a --dryRun", b"").contains("a stays open");
+    eventually("the topic has its route", is_refused);
+    let refused = terminal.run("drainBroker a --quietTime 0 -t 300", b"");
+    assert!(refused.code == 1 && refused.errors.contains("would fail: payments."), "{refused:?}");
+    assert!(is_writable(&terminal, 0));
+    terminal.succeed("updateTopic -b b -t payments -p 6", b"");
+    eventually("b takes the topic", || !is_refused());
+    terminal.succeed("drainBroker a --quietTime 0 -t 300", b"");
+}
+
+#[test]
+fn an_added_broker_name_gets_the_shared_settings_or_a_note_about_each() {
+    let theirs = [("fileReservedTime", "720"), ("flushDiskType", "SYNC_FLUSH"), ("deleteWhen", "02")];
+    let mut terminal = Terminal::start(&["a"], &theirs);
+    terminal.create_topic("orders", 1);
+    terminal.start_broker("b", &[("brokerPermission", "4"), ("deleteWhen", "03")]);
+    let added = terminal.succeed("addBroker b", b"");
+    for line in
+        ["1 setting: fileReservedTime=720", "others have flushDiskType=SYNC_FLUSH", "it has deleteWhen=03"]
+    {
+        assert!(added.contains(line), "{added}");
+    }
+    for change in ["fileReservedTime -v 1", "transactionCheckMax -v 1"] {
+        terminal.succeed(&format!("updateBrokerConfig -b a -k {change}"), b"");
+    }
+    let in_use = terminal.succeed("addBroker b", b"");
+    assert!(
+        in_use.contains("nothing is missing") && in_use.contains("it has fileReservedTime=720"),
+        "{in_use}"
+    );
 }

@@ -48,18 +48,22 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 impl Terminal {
     /// A name server, and a broker for each name, with these settings.
     pub fn start(names: &[&str], settings: &[(&str, &str)]) -> Self {
+        let mut terminal = Self::with_name_server(&[]);
+        names.iter().for_each(|name| terminal.start_broker(name, settings));
+        terminal
+    }
+
+    /// A name server with these settings, and no broker.
+    pub fn with_name_server(settings: &[(&str, &str)]) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let mut config = namesrv::Config::default();
-        config.update(&properties(&[])).unwrap();
+        config.update(&properties(settings)).unwrap();
         let start = async {
             NameServer::start(config, &runtime::Runtime::system(), &Network::Tcp, Arc::new(MemDisk::new()))
         };
         let name_server = runtime.block_on(start).unwrap();
-        let mut terminal =
-            Self { brokers: Vec::new(), name_server, runtime, directory: TempDir::new().unwrap() };
-        names.iter().for_each(|name| terminal.start_broker(name, settings));
-        terminal
+        Self { brokers: Vec::new(), name_server, runtime, directory: TempDir::new().unwrap() }
     }
 
     /// The configuration of a broker whose store is the directory of its name.
@@ -107,7 +111,7 @@ impl Terminal {
     pub fn spawn(&self, line: &str) -> Child {
         let mut command = Command::new(env!("CARGO_BIN_EXE_mqadmin"));
         command.args(line.split(' ')).env("NAMESRV_ADDR", self.name_server.local_addr().to_string());
-        command.current_dir(self.directory.path());
+        command.current_dir(self.directory.path()).env_remove("ROCKETMQ_HOME");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 

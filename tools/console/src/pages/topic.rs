@@ -246,6 +246,7 @@ pub(super) struct Named {
 /// Deletes a topic with its messages: from the brokers first, or they would register it again.
 pub(super) async fn delete(console: &Console, topic: Named) -> Result<(), ConsoleError> {
     let masters = console.directory.listed_masters(&console.session).await?;
+    topics::check_deletion(&console.session, &Vec::from_iter(masters.values().cloned()), &topic.name).await?;
     let header = DeleteTopicRequestHeader { topic: topic.name.as_str().into() };
     let request = RemotingCommand::request_with(RequestCode::DeleteTopicInBroker, &header);
     for address in masters.values() {

@@ -89,18 +89,31 @@ prints one JSON value a line. It exits with 0 on success, 1 on failure, and 2 fo
 Without `-n` and `NAMESRV_ADDR` it asks `127.0.0.1:9876`. No default chooses the brokers at which a command deletes. The name
 of a command's only required option may be left out: `mqadmin tail orders`.
 
-| command | purpose |
+| value | accepted |
 |---|---|
+| name server | `host:port`, or a host alone for port 9876 |
+| broker | its name or its address. A name stands for the leader or master, and in the commands for accounts for every process. `trustReplica`, `waitForReplica` and `ready` need the address if the name has several processes |
+| time | `now`, `start`, `end`, an age such as `15m`, `2026-11-22T19:38`, `2026-11-22#19:38:44:140`, or milliseconds since 1970 |
+| boolean | `true` or `false`. `no`, `off` and `0` are false too, and other values are refused |
+
+An option that `updateTopic` or `updateSubGroup` is not given returns to RocketMQ's default, and the command names each such
+change on standard error. But no default removes queues or ordering, or adds queues to an ordered topic.
 ",
     );
     let overview = mqadmin(&[]);
-    let commands: Vec<_> =
-        overview.lines().filter_map(|line| line.strip_prefix("   ")?.split_once(' ')).collect();
-    assert!(commands.len() > 80, "{overview}");
-    for (name, about) in &commands {
-        writeln!(page, "| [`{name}`](#{}) | {} |", name.to_lowercase(), about.trim()).unwrap();
+    let mut commands = Vec::new();
+    for line in overview.lines() {
+        if let Some(subject) = line.strip_suffix(':') {
+            writeln!(page, "\n{subject}:\n\n| command | purpose |\n|---|---|").unwrap();
+        } else if let Some((name, about)) = line.strip_prefix("   ").and_then(|line| line.split_once(' '))
+            && !name.is_empty()
+        {
+            writeln!(page, "| [`{name}`](#{}) | {} |", name.to_lowercase(), about.trim()).unwrap();
+            commands.push(name);
+        }
     }
-    for (name, _) in commands {
+    assert!(commands.len() > 80, "{overview}");
+    for name in commands {
         write!(page, "\n## {name}\n\n```text\n{}```\n", mqadmin(&["help", name])).unwrap();
     }
     assert_current("mqadmin.md", &page);

@@ -1,4 +1,4 @@
-//! Commands that several rules suggest. `updateTopic` and `updateSubGroup` reset what they are not given, so these give everything.
+//! Commands that several rules suggest. `updateTopic` and `updateSubGroup` reset most omitted options, so these give everything.
 
 use std::fmt::Display;
 

@@ -1,0 +1,68 @@
+//! Compares the settings of a broker name with those of the others in its cluster. Pure.
+//!
+//! Always true: a shared setting whose value no other name has is copied or named. A name that is in use gets none, because a
+//! shorter retention would delete its messages.
+
+use std::collections::BTreeSet;
+
+use config::{Config, SEND_LIMITS};
+use daemon::Properties;
+
+use super::PERMISSION;
+
+/// The procedure sets these in steps of their own.
+const SET_ELSEWHERE: [&str; 2] = [PERMISSION, SEND_LIMITS];
+/// Only a file has these, and they should be equal nevertheless.
+const IN_FILES: [&str; 6] = [
+    "aclEnable",
+    "authenticationEnabled",
+    "authorizationEnabled",
+    "localAdminOnly",
+    "messageStorePlugIn",
+    "tls.server.mode",
+];
+/// An operator sets these for one incident of one broker name.
+const NEVER_COPIED: [&str; 2] = ["tieredStoreAcceptLoss", "timerStopDequeue"];
+
+#[derive(Debug, Default)]
+pub(super) struct Differences {
+    pub copied: Properties,
+    /// A sentence about each difference that stays.
+    pub notes: Vec<String>,
+}
+
+/// A value is copied if the others agree on it, it replaces a default, and it needs no restart.
+pub(super) fn compare(own: &Properties, others: &[&Properties], is_in_use: bool) -> Differences {
+    let (defaults, mut found) = (Config::default(), Differences::default());
+    let black_list = Vec::from_iter(own.get("configBlackList").unwrap_or_default().split(';').map(str::trim));
+    for (key, value) in own.iter().filter(|(key, _)| !SET_ELSEWHERE.contains(key)) {
+        let theirs = BTreeSet::from_iter(others.iter().filter_map(|other| other.get(key)));
+        if theirs.is_empty()
+            || theirs.contains(value)
+            || !(defaults.is_shared(key) || IN_FILES.contains(&key))
+        {
+            continue;
+        }
+        let is_dynamic = defaults.is_shared(key) && defaults.is_live(key) && !black_list.contains(&key);
+        let is_default = defaults.value(key).as_deref() == Some(value);
+        let may_copy = is_dynamic && is_default && !is_in_use && !NEVER_COPIED.contains(&key);
+        match &Vec::from_iter(theirs)[..] {
+            // A broker of RocketMQ may have a value that is invalid here.
+            [agreed] if may_copy && defaults.with(&Properties::from_iter([(key, *agreed)])).is_ok() => {
+                found.copied.insert(key, *agreed);
+            }
+            theirs => {
+                let how = if is_dynamic {
+                    "run mqadmin updateBrokerConfig"
+                } else {
+                    "edit its file and restart it"
+                };
+                let theirs = theirs.join(" or ");
+                found.notes.push(format!(
+                    "the others have {key}={theirs}, and it has {key}={value}: to change that, {how}"
+                ));
+            }
+        }
+    }
+    found
+}

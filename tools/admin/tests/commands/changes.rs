@@ -1,0 +1,70 @@
+//! A command changes what it was asked to, whole, and names what else it changes.
+
+use crate::terminal::{Terminal, eventually};
+
+#[test]
+fn an_omitted_option_removes_neither_queues_nor_ordering() {
+    let terminal = Terminal::start(&["a"], &[]);
+    for (command, first, then, kept) in [
+        ("updateTopic wide", "-r 16 -w 16", "-a +dedup.window=60", "readQueueNums=16, writeQueueNums=16"),
+        ("updateTopic fifo", "-r 1 -w 1 -a +message.type=FIFO", "-p 6", "readQueueNums=1, writeQueueNums=1"),
+        ("updateTopic narrow", "-r 2 -w 2", "-r 2", "writeQueueNums=2"),
+        ("updateTopic ordered", "-o true", "-p 6", "order=true"),
+        ("updateTopic resized", "-o true", "-w 4", "orderConf=[a:4]"),
+        ("updateTopic freed", "-o true", "-o false", "order=false"),
+        ("updateSubGroup billing", "-o true -q 2", "-r 3", "Orderly=true, retryQueueNums=2, retryMaxTimes=3"),
+    ] {
+        terminal.succeed(&format!("{command} {first}"), b"");
+        let out = terminal.succeed(&format!("{command} {then}"), b"");
+        assert!(out.contains(kept), "{out}");
+    }
+}
+
+#[test]
+fn what_a_default_changes_is_named() {
+    let terminal = Terminal::start(&["a"], &[]);
+    for (command, first, named) in [
+        ("updateTopic orders", "-p 4 -w 4", "changed perm from 4 to 6, writeQueueNums from 4 to 8\n"),
+        ("updateSubGroup billing", "-r 3", "changed retryMaxTimes from 3 to 16\n"),
+    ] {
+        terminal.succeed(&format!("{command} {first}"), b"");
+        let ended = terminal.run(command, b"");
+        assert!(ended.code == 0 && ended.errors.ends_with(named), "{ended:?}");
+    }
+}
+
+#[test]
+fn a_user_whom_the_name_server_refuses_deletes_nothing() {
+    let users = [
+        ("authenticationEnabled", "true"),
+        ("initAuthenticationUser", r#"{"username":"admin","password":"admin-secret"}"#),
+        ("innerClientAuthenticationCredentials", r#"{"accessKey":"broker","secretKey":"broker-secret"}"#),
+    ];
+    let mut terminal = Terminal::with_name_server(&users);
+    terminal.start_broker("a", &users);
+    let conf = terminal.directory.path().join("conf");
+    std::fs::create_dir(&conf).unwrap();
+    let sign_as = |user: &str| {
+        std::fs::write(conf.join("tools.yml"), format!("accessKey: {user}\nsecretKey: {user}-secret\n"))
+            .unwrap();
+    };
+    sign_as("admin");
+    eventually("the first user exists", || {
+        terminal.run("createUser -u second -p second-secret -t Super", b"").code == 0
+    });
+    sign_as("second");
+    terminal.create_topic("orders", 1);
+    terminal.succeed("updateSubGroup billing", b"");
+    let deletions =
+        ["deleteTopic -c DefaultCluster -t orders", "deleteSubGroup -c DefaultCluster -g billing"];
+    for line in deletions {
+        let refused = terminal.run(line, b"");
+        assert!(refused.code == 1 && refused.errors.contains("initAuthenticationUser"), "{refused:?}");
+    }
+    terminal.succeed("topicStatus orders", b"");
+    assert!(terminal.succeed("getConsumerConfig billing", b"").contains("billing"));
+    sign_as("admin");
+    for line in deletions {
+        terminal.succeed(line, b"");
+    }
+}

@@ -1,0 +1,45 @@
+//! Brokers, times and groups are written the same way in every command.
+
+use crate::terminal::{Terminal, eventually};
+
+#[test]
+fn a_broker_is_given_by_name_or_by_address() {
+    let terminal = Terminal::start(&["first", "second"], &[]);
+    terminal.create_topic("orders", 1);
+    let address = terminal.brokers[1].local_addr();
+    for command in [
+        "getBrokerConfig -b",
+        "updateSubGroup -g billing -b",
+        "ready -a",
+        "addWritePerm -b",
+        "tail orders -e -b",
+    ] {
+        let by_name = terminal.succeed(&format!("{command} second"), b"");
+        assert_eq!(terminal.succeed(&format!("{command} {address}"), b""), by_name, "{command}");
+    }
+    assert!(
+        terminal
+            .succeed(&format!("addWritePerm -b localhost:{}", address.port()), b"")
+            .contains("broker[second]")
+    );
+    let mistyped = terminal.run("brokerStatus -b secnod", b"");
+    assert!(mistyped.code == 1 && mistyped.errors.contains("did you mean second?"), "{mistyped:?}");
+}
+
+#[test]
+fn a_group_that_was_never_online_is_known_and_is_reset_to_any_time_of_tail() {
+    let terminal = Terminal::start(&["a"], &[]);
+    terminal.create_topic("orders", 1);
+    terminal.succeed("sendMessage -t orders -p one", b"");
+    eventually("the message is in its queue", || terminal.succeed("tail orders -e", b"") == "one\n");
+    assert!(terminal.run("consumerProgress -g billing", b"").errors.contains("is unknown"));
+    terminal.succeed("updateSubGroup billing", b"");
+    for (time, lag) in [("2h", 1), ("end", 0), ("start", 1), ("2999-01-01T00:00", 0)] {
+        terminal.succeed(&format!("resetOffsetByTime -g billing -t orders -s {time}"), b"");
+        let progress = terminal.succeed("consumerProgress -g billing", b"");
+        assert!(progress.contains(&format!("Diff Total: {lag}\n")), "{time}: {progress}");
+    }
+    let one_queue = "resetOffsetByTime -g billing -t orders -s now -q 0 -o 0";
+    assert!(terminal.run(one_queue, b"").errors.contains("needs both -b and -q"));
+    assert!(terminal.succeed(&format!("{one_queue} -b a"), b"").ends_with("offset to 0\n"));
+}
