@@ -50,7 +50,7 @@ fn text(summary: &Summary) -> String {
         for (name, value) in &finding.figures {
             let _ = writeln!(text, "    {name}: {value}");
         }
-        for detail in &finding.details {
+        for detail in finding.details.iter().chain(&finding.remarks) {
             let _ = writeln!(text, "    - {detail}");
         }
     }

@@ -96,12 +96,7 @@ async fn lead(
     inject(settings, &field, injector, stop).await?;
     settle(&field, stop).await?;
     let _ = lanes_stop.send(true);
-    let ended = async { while lanes.join_next().await.is_some() {} };
-    let mut remains = Remains::default();
-    if tokio::time::timeout(LANES_END_WITHIN, ended).await.is_err() {
-        remains.doubts.push("lanes did not end in time".to_owned());
-        lanes.shutdown().await;
-    }
+    let mut remains = Remains { doubts: end(lanes).await, ..Remains::default() };
     match workload.drain(&field).await {
         Ok(drains) => remains.drains = drains,
         Err(why) => remains.doubts.push(format!("the drain failed: {why}")),
@@ -111,6 +106,21 @@ async fn lead(
     tokio::task::block_in_place(|| collect(&cluster, workload, &mut remains))?;
     writing.finish()?;
     Ok(remains)
+}
+
+/// Waits for the lanes to end. Returns a doubt for each that panicked: the history lacks what it would have seen.
+async fn end(mut lanes: JoinSet<()>) -> Vec<String> {
+    let mut doubts = Vec::new();
+    let ended = async {
+        while let Some(ended) = lanes.join_next().await {
+            doubts.extend(ended.err().map(|error| format!("a lane failed: {error}")));
+        }
+    };
+    if tokio::time::timeout(LANES_END_WITHIN, ended).await.is_err() {
+        doubts.push("lanes did not end in time".to_owned());
+        lanes.shutdown().await;
+    }
+    doubts
 }
 
 fn cluster_settings(settings: &TestSettings, directory: &Path) -> Settings {
@@ -386,5 +396,13 @@ mod tests {
         assert_eq!(stamp(0), "19700101-000000");
         assert_eq!(stamp(951_827_696), "20000229-123456");
         assert_eq!(stamp(1_795_374_000), "20261122-190000");
+    }
+
+    #[tokio::test]
+    async fn a_run_whose_lane_panicked_is_no_pass() {
+        for (text, verdict) in [("1", Verdict::Valid), ("x", Verdict::Unknown)] {
+            let lanes = JoinSet::from_iter([async move { _ = text.parse::<u8>().unwrap() }]);
+            assert_eq!(harness(&end(lanes).await, &[], &[]).verdict, verdict);
+        }
     }
 }

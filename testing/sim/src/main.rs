@@ -14,7 +14,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use sim::run::panics;
 
 use crate::planted::Hunt;
 use crate::repeat::{Repeat, repeat};
@@ -88,7 +87,6 @@ fn main() -> anyhow::Result<ExitCode> {
 
 /// Carries out the runs of the command line. Returns whether they found something.
 fn simulate(runs: Runs) -> anyhow::Result<bool> {
-    panics::keep();
     let Runs { which, only, minutes, first, faults, shorten, results } = runs;
     if let Some(seed) = which.seed {
         return repeat(&Repeat { seed, faults, shortens: shorten, results });

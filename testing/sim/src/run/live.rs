@@ -57,6 +57,7 @@ pub struct Outcome {
 /// Carries out a run on the calling thread. Only the first run of a process repeats exactly: tokio seeds its random
 /// numbers from a counter of the process.
 pub fn run(scenario: &Scenario) -> Outcome {
+    panics::watch();
     hash_keys::draw_from(Dice::new(scenario.seed).fork("hash keys"));
     let mut tokio = tokio::runtime::Builder::new_current_thread();
     let tokio = tokio.enable_time().start_paused(true).build().expect("a runtime");
@@ -163,7 +164,7 @@ async fn live(scenario: &Scenario) -> Outcome {
     findings.extend(of_copies);
     let judged = judge(&history, drained, workload.as_ref(), &view, scenario, leaves_out);
     findings.extend(judged.unwrap_or_else(|why| vec![why]));
-    findings.extend(stored.iter().flat_map(sentences));
+    findings.extend(stored.iter().flat_map(Finding::failures));
     // A replica whose disk fails a sync while it restores a snapshot counts as diverged, and is right to rebuild itself.
     let is_excused = disk::Rare::FailedRestore.count() > 0 && has_failed_sync(&scenario.faults);
     findings.extend(std::mem::take(&mut *diverged.lock()).into_iter().skip(usize::from(is_excused)));
@@ -256,7 +257,7 @@ fn judge(
     if scenario.shape == Shape::Pair && scenario.workload != Kind::Tiered {
         findings.push(check::copies::check(&operations, &faults, true));
     }
-    Ok(findings.iter().flat_map(sentences).collect())
+    Ok(findings.iter().flat_map(Finding::failures).collect())
 }
 
 /// The members whose disks were replaced. Their terms were lost with the disks.
@@ -264,15 +265,6 @@ fn replaced(faults: &[(u64, FaultNote)]) -> BTreeSet<Member> {
     let name = format!("{:?}", Fault::Replace);
     let notes = faults.iter().filter(|(_, note)| note.nemesis == name);
     notes.flat_map(|(_, note)| note.nodes.iter().map(|machine| machine - 1)).collect()
-}
-
-/// The anomalies of one checker, as sentences.
-fn sentences(finding: &Finding) -> Vec<String> {
-    if finding.verdict == check::Verdict::Valid {
-        return Vec::new();
-    }
-    let details = finding.details.iter().filter(|detail| !detail.contains("(as documented)"));
-    details.map(|detail| format!("{}: {detail}", finding.checker)).collect()
 }
 
 /// How often the processes of each server ended by themselves, and why.

@@ -9,7 +9,7 @@ mod leaders;
 mod library;
 mod live;
 mod logs;
-pub mod panics;
+mod panics;
 mod reuse;
 mod scenario;
 mod shorten;

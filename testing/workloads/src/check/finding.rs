@@ -16,7 +16,7 @@ pub enum Verdict {
     Invalid,
 }
 
-/// Details that a finding keeps. The counts include those beyond.
+/// Details that a finding keeps, beside the first of each kind, and as many remarks. The counts include those beyond.
 const DETAILS_MAX: usize = 40;
 
 /// One checker's verdict with its reasons.
@@ -28,8 +28,11 @@ pub struct Finding {
     pub verdict: Verdict,
     /// Counts of what was checked and of what was wrong, by name.
     pub figures: BTreeMap<String, u64>,
-    /// The first few anomalies as sentences.
+    /// The first few anomalies and doubts as sentences.
     pub details: Vec<String>,
+    /// The first few observations that break no promise.
+    #[serde(default)]
+    pub remarks: Vec<String>,
 }
 
 impl Finding {
@@ -40,6 +43,7 @@ impl Finding {
             verdict: Verdict::Valid,
             figures: BTreeMap::new(),
             details: Vec::new(),
+            remarks: Vec::new(),
         }
     }
 
@@ -70,7 +74,9 @@ impl Finding {
     /// Adds a remark that breaks no promise.
     pub fn remark(&mut self, kind: &str, detail: impl FnOnce() -> String) {
         self.count(kind);
-        self.detail(kind, detail);
+        if self.remarks.len() < DETAILS_MAX {
+            self.remarks.push(format!("{kind}: {}", detail()));
+        }
     }
 
     /// Adds a broken rule. If the mode's documentation allows it (`excused`), it is described and counted, but is no anomaly.
@@ -87,8 +93,17 @@ impl Finding {
         self.figures.get(kind).copied().unwrap_or(0)
     }
 
+    /// Why the run fails, as sentences. Empty exactly if the verdict is valid.
+    pub fn failures(&self) -> Vec<String> {
+        match self.verdict {
+            Verdict::Valid => Vec::new(),
+            verdict if self.details.is_empty() => vec![format!("{}: {verdict:?}", self.checker)],
+            _ => self.details.iter().map(|detail| format!("{}: {detail}", self.checker)).collect(),
+        }
+    }
+
     fn detail(&mut self, kind: &str, detail: impl FnOnce() -> String) {
-        if self.details.len() < DETAILS_MAX {
+        if self.details.len() < DETAILS_MAX || self.of(kind) == 1 {
             self.details.push(format!("{kind}: {}", detail()));
         }
     }
@@ -124,5 +139,19 @@ mod tests {
         }
         assert_eq!(finding.of("lost"), 1_000);
         assert_eq!(finding.details.len(), DETAILS_MAX);
+    }
+
+    #[test]
+    fn the_verdict_decides_however_much_was_noted_before_an_anomaly() {
+        let mut finding = Finding::new("a");
+        (0..100).for_each(|_| finding.documented(true, "twice", String::new));
+        assert_eq!(finding.failures(), [""; 0]);
+        finding.documented(false, "twice", || "7".to_owned());
+        assert_eq!(finding.failures(), ["a: twice: 7"]);
+        (0..100).for_each(|_| finding.doubt("timeout", String::new));
+        finding.anomaly("lost", || "8".to_owned());
+        assert_eq!(finding.failures().last().unwrap(), "a: lost: 8");
+        finding.details.clear();
+        assert_eq!(finding.failures(), ["a: Invalid"]);
     }
 }
