@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use workloads::Dice;
-use workloads::check::excuse::Promise;
+use workloads::check::loss::Promise;
 use workloads::view::Mode;
 use workloads::workload::Kind;
 

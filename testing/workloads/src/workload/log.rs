@@ -8,7 +8,7 @@ use super::pace::Pace;
 use super::wire::Extra;
 use super::{Boxed, Run, Workload, reader};
 use crate::check::log::{Drain, LogHistory, LogRules};
-use crate::check::{Finding, excuse, log};
+use crate::check::{Finding, log, loss};
 use crate::history::{Call, Ended};
 use crate::view::Member;
 
@@ -68,7 +68,7 @@ impl Workload for LogWorkload {
         let rules = LogRules { retention: run.retention, exact_tails: true, ..run.gaps() };
         let history = LogHistory::from_operations(run.operations, run.drains);
         let strikes: Vec<u64> = run.faults.iter().map(|(at, _)| *at).collect();
-        let (history, documented) = excuse::excuse(history, run.promise, &strikes);
+        let (history, documented) = loss::excuse(history, run.promise, &strikes);
         vec![log::check(&history, rules), documented]
     }
 }

@@ -32,8 +32,8 @@ pub use observer::observe;
 pub use wire::{Extra, Wire};
 
 use crate::check::Finding;
-use crate::check::excuse::Promise;
 use crate::check::log::{Drain, LogRules};
+use crate::check::loss::Promise;
 use crate::history::{FaultNote, Operation};
 use crate::view::Mode;
 
