@@ -2,7 +2,7 @@
 //! or, after too many attempts, to the dead letter queue.
 //!
 //! Always true: the copy is stored before the consumer gets its answer and counts the original as consumed. Unlike RocketMQ, a broker
-//! without the write permission stores it too: the Go client takes a refusal for a success, and so would lose the message.
+//! without the write permission stores it too: the Go client has no other way to have the message retried.
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@
 //!   and could no longer put into the log. A request whose client has gone meanwhile is dropped.
 //! - The leader learns when the client of a request that it may hold has gone.
 //! - "Not served" is answered only while no broker can have served the request. Afterwards the outcome is reported as unknown,
-//!   except for reads and pops, which are repeated (docs/adr/0062).
+//!   except for reads, pops and requests that fail silently, which are repeated (docs/adr/0062).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,6 +36,8 @@ use crate::log::{BrokerLog, Leadership, LogError};
 
 /// How long a request waits for a leader: clients give up after 3 s.
 const PARKED_FOR: Duration = Duration::from_millis(2_000);
+/// How long a read waits whose failure gets no response. Java gives up after 5 s, and then closes its connection.
+const SILENT_READ_PARKED_FOR: Duration = Duration::from_millis(4_800);
 /// How long a forwarded request waits here for this broker to lead. The broker that forwarded it waits too.
 const FORWARDED_PARKED_FOR: Duration = Duration::from_millis(500);
 /// The most requests that wait for a leader.
@@ -211,7 +213,12 @@ impl Forwarder {
         let first_until = || {
             self.forwarded.fetch_add(u64::from(!is_bookkeeping(&request)), Ordering::Relaxed);
             let was_forwarded = request.command.ext_fields.contains(own_fields::FORWARDED_BY);
-            self.runtime.now() + if was_forwarded { FORWARDED_PARKED_FOR } else { PARKED_FOR }
+            let wait = match terms.access {
+                _ if was_forwarded => FORWARDED_PARKED_FOR,
+                Access::Read if reply.fails_silently() => SILENT_READ_PARKED_FOR,
+                _ => PARKED_FOR,
+            };
+            self.runtime.now() + wait
         };
         let until = until.unwrap_or_else(first_until);
         self.send_or_park(Parked { request, reply, terms, until });
@@ -420,7 +427,8 @@ impl Forwarder {
                 if planted(Bug::AppendTwice) {
                     return self.park(Parked { until: self.runtime.now() + PARKED_FOR, ..parked });
                 }
-                if parked.terms.may_be_repeated() && matches!(error, RemotingError::Closed { .. }) {
+                let may_be_repeated = parked.terms.may_be_repeated() || parked.reply.fails_silently();
+                if may_be_repeated && matches!(error, RemotingError::Closed { .. }) {
                     if parked.terms.access == Access::Change {
                         parked.reply.note_perhaps_served();
                     }

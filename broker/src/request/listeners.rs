@@ -13,6 +13,7 @@ use protocol::RemotingCommand;
 use remoting::{Connection, ConnectionLimits, Handler, RemotingError, Server, ServerConfig};
 
 use super::reply::refusal;
+use super::safe_failure::SafeFailure;
 use crate::config::Config;
 use crate::error::BrokerError;
 
@@ -64,7 +65,8 @@ impl Handler for Router {
             Some(handler) => handler.handle(connection, requests),
             None => {
                 for request in requests.drain(..).filter(|request| !request.is_oneway()) {
-                    connection.send(refusal(&BrokerError::Opening).answers(&request));
+                    let response = refusal(&BrokerError::Opening).answers(&request);
+                    SafeFailure::of(&request).respond(connection, response);
                 }
             }
         }

@@ -3,12 +3,15 @@
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use diagnostics::RefusalKind;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, SerializeType, frame};
 use remoting::Connection;
+use runtime::of_process;
 use smallvec::SmallVec;
+use tokio::runtime::Handle;
 
 use super::caller::Caller;
 use super::cause::Cause;
@@ -16,6 +19,7 @@ use super::forward::Forwarder;
 use super::latency::{Outcome, RpcLatency, Timer};
 use super::refusal_kind;
 use super::row::{Request, Terms};
+use super::safe_failure::SafeFailure;
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::stats::{RecentRefusals, RequestNames};
@@ -38,14 +42,15 @@ pub(crate) fn refusal(error: &BrokerError) -> RemotingCommand {
 /// The way back to the sender of a request. It can answer later, from any thread, without keeping the request, whose
 /// texts pin the connection's read buffer.
 ///
-/// Always true: a request is answered once. A reply that is dropped without an answer, because its handler panicked, closes the
-/// connection: its client would wait in vain.
+/// Always true: a request is answered once, unless silence is its safe way to fail. A reply that is dropped without an answer,
+/// because its handler panicked, closes the connection: its client would wait in vain.
 #[derive(Debug)]
 pub(crate) struct Reply {
     way: Way,
     client: SocketAddr,
     code: i32,
     is_oneway: bool,
+    failure: SafeFailure,
     /// Whether the request was held until something happened.
     is_long_polling: bool,
     /// Whether a former leader may have served the request.
@@ -64,6 +69,8 @@ enum Way {
     Connection { connection: Arc<Connection>, opaque: i32, serialize_type: SerializeType },
     /// To the endpoint of another protocol, which returns whether the client still waits.
     Endpoint(Box<dyn FnOnce(RemotingCommand) -> bool + Send>),
+    /// To a client of the remoting protocol, after a pause.
+    Delayed(Box<dyn FnOnce(RemotingCommand) -> bool + Send>),
     /// Nowhere: the sender expects no answer, or has got it.
     Nowhere,
 }
@@ -73,6 +80,7 @@ impl std::fmt::Debug for Way {
         f.write_str(match self {
             Self::Connection { .. } => "Connection",
             Self::Endpoint(_) => "Endpoint",
+            Self::Delayed(_) => "Delayed",
             Self::Nowhere => "Nowhere",
         })
     }
@@ -117,6 +125,7 @@ impl Reply {
             way,
             client: request.caller.address(),
             code: request.command.code,
+            failure: SafeFailure::of(&request.command),
             is_long_polling: false,
             is_perhaps_served: false,
             timer: None,
@@ -199,6 +208,25 @@ impl Reply {
         self
     }
 
+    /// Holds the response back for this long, to slow its client down.
+    pub(crate) fn delay(&mut self, pause: Duration, tasks: &Handle) {
+        let Way::Connection { ref connection, opaque, serialize_type } = self.way else { return };
+        let (connection, tasks, failure) = (Arc::clone(connection), tasks.clone(), self.failure);
+        self.way = Way::Delayed(Box::new(move |command| {
+            let waits = !connection.is_closed();
+            tasks.spawn(of_process(async move {
+                tokio::time::sleep(pause).await;
+                failure.respond(&connection, RemotingCommand { opaque, serialize_type, ..command });
+            }));
+            waits
+        }));
+    }
+
+    /// Whether a failure gets no response. The client then repeats the request, whatever has become of it.
+    pub(super) fn fails_silently(&self) -> bool {
+        self.failure == SafeFailure::Silence
+    }
+
     /// Whether the client expects no answer.
     pub(crate) fn is_oneway(&self) -> bool {
         self.is_oneway
@@ -249,10 +277,10 @@ impl Reply {
         match self.take_way() {
             Way::Connection { connection, opaque, serialize_type } => {
                 let waits = !connection.is_closed();
-                connection.send(RemotingCommand { opaque, serialize_type, ..command });
+                self.failure.respond(&connection, RemotingCommand { opaque, serialize_type, ..command });
                 waits
             }
-            Way::Endpoint(done) => done(command),
+            Way::Endpoint(done) | Way::Delayed(done) => done(command),
             Way::Nowhere => true,
         }
     }
@@ -268,7 +296,7 @@ impl Reply {
                 let body = if fits { body } else { Vec::new() };
                 connection.send_slices(encoded.freeze(), SmallVec::from_vec(body));
             }
-            Way::Endpoint(done) => _ = done(head.with_body(body.concat())),
+            Way::Endpoint(done) | Way::Delayed(done) => _ = done(head.with_body(body.concat())),
             Way::Nowhere => {}
         }
     }

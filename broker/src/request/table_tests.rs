@@ -8,6 +8,7 @@ use runtime::Runtime;
 
 use crate::log::LogPorts;
 use crate::request::row::{Follower, Row, Run};
+use crate::request::safe_failure::SafeFailure;
 use crate::{BrokerParts, Config, Start};
 
 fn line(row: &Row) -> String {
@@ -25,7 +26,10 @@ fn line(row: &Row) -> String {
     let fence = if row.is_fenced { ", fenced" } else { "" };
     let audit = if row.audit.is_some() { ", audited" } else { "" };
     let addressee = if row.addressee.is_some() { ", addressed" } else { "" };
-    format!("{:?}: {:?}, {follower}{fence}, {run}{audit}{addressee}", row.code, row.access)
+    let failures = SafeFailure::column(row.code).iter();
+    let failures: String =
+        failures.map(|(library, failure)| format!(", {failure:?} for {library:?}")).collect();
+    format!("{:?}: {:?}, {follower}{fence}, {run}{audit}{addressee}{failures}", row.code, row.access)
 }
 
 #[tokio::test(start_paused = true)]

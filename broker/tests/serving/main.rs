@@ -41,6 +41,7 @@ mod replication;
 mod restarts;
 mod revive;
 mod rocketmq_timers;
+mod safe_failures;
 mod send_limits;
 mod sends;
 mod simulated;

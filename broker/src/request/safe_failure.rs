@@ -1,0 +1,94 @@
+//! The column of the request table that says how a request fails without harm in the client that sent it (docs/adr/0075).
+//!
+//! It depends on the request alone, because a broker that is starting refuses requests before it has its rows.
+//!
+//! Always true: only the broker that has the client's connection applies it. A follower gets the leader's real response.
+
+use protocol::header::QueryConsumerOffsetResponseHeader;
+use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, own_fields};
+use remoting::Connection;
+
+/// Source: RocketMQ `MQVersion.V5_0_0`.
+const JAVA_5: i32 = 413;
+/// Clients take -1 for "no offset", and this for "ask again". Source: `RemoteBrokerOffsetStore::readOffset` in C++.
+const OFFSET_UNREADABLE: i64 = -2;
+
+/// A remoting client that misreads some errors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Library {
+    Java4,
+    Go,
+    Cpp,
+}
+
+impl Library {
+    /// The library that has sent a request, if it is one of these.
+    pub(crate) fn of(request: &RemotingCommand) -> Option<Self> {
+        match request.language {
+            // A gRPC endpoint sends its client's language with our version.
+            _ if request.version == protocol::VERSION => None,
+            LanguageCode::Java if request.version < JAVA_5 => Some(Self::Java4),
+            LanguageCode::Go => Some(Self::Go),
+            LanguageCode::Cpp => Some(Self::Cpp),
+            _ => None,
+        }
+    }
+}
+
+/// What a client gets when its request has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SafeFailure {
+    /// The error.
+    Error,
+    /// No response. The client repeats the request after its timeout.
+    Silence,
+    /// The same, but only while the broker is unavailable or busy.
+    SilenceIfUnavailable,
+    /// A success with [`OFFSET_UNREADABLE`].
+    NegativeOffset,
+}
+
+impl SafeFailure {
+    /// The libraries that must not get an error for this request.
+    pub(super) fn column(code: RequestCode) -> &'static [(Library, Self)] {
+        match code {
+            // Go takes any response for a success, and commits past the message.
+            RequestCode::ConsumerSendMsgBack => &[(Library::Go, Self::Silence)],
+            // Both take any error for "no offset", and skip to the end of the queue. C++ does so after a timeout too.
+            RequestCode::QueryConsumerOffset => {
+                &[(Library::Java4, Self::Silence), (Library::Cpp, Self::NegativeOffset)]
+            }
+            // Go takes any error for a group without members, and drops its queues.
+            RequestCode::GetConsumerListByGroup => &[(Library::Go, Self::SilenceIfUnavailable)],
+            _ => &[],
+        }
+    }
+
+    /// How this request fails.
+    pub(super) fn of(request: &RemotingCommand) -> Self {
+        let listed = Library::of(request).and_then(|library| {
+            Self::column(request.request_code()?).iter().find(|(listed, _)| *listed == library)
+        });
+        match listed {
+            Some((_, failure)) if !request.ext_fields.contains(own_fields::FORWARDED_BY) => *failure,
+            _ => Self::Error,
+        }
+    }
+
+    /// Sends a response, or what replaces it if it is a failure.
+    pub(super) fn respond(self, connection: &Connection, response: RemotingCommand) {
+        use ResponseCode::{QueryNotFound, ServiceNotAvailable, Success, SystemBusy};
+        match (self, response.response_code()) {
+            (Self::Error, _) | (_, Some(Success | QueryNotFound)) => connection.send(response),
+            (Self::Silence, _) | (Self::SilenceIfUnavailable, Some(ServiceNotAvailable | SystemBusy)) => {
+                // No bytes, but the connection stops counting the request as unanswered.
+                connection.send_encoded(|_| {})
+            }
+            (Self::SilenceIfUnavailable, _) => connection.send(response),
+            (Self::NegativeOffset, _) => {
+                let header = QueryConsumerOffsetResponseHeader { offset: OFFSET_UNREADABLE };
+                connection.send(RemotingCommand { code: Success.number(), ..response }.with_header(&header))
+            }
+        };
+    }
+}

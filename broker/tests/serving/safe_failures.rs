@@ -1,0 +1,126 @@
+//! A request fails in the way that is safe in the client that sent it.
+
+use std::time::Duration;
+
+use protocol::header::{ConsumerSendMsgBackRequestHeader, QueryConsumerOffsetRequestHeader};
+use protocol::{LanguageCode, RemotingCommand, RequestCode};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::simulated::World;
+use crate::support::Client;
+use crate::trio::{Trio, host};
+
+/// A client's language and version.
+type Library = (LanguageCode, i32);
+
+pub const GO: Library = (LanguageCode::Go, 317);
+const CPP: Library = (LanguageCode::Cpp, 335);
+const JAVA_4: Library = (LanguageCode::Java, 407);
+const JAVA_5: Library = (LanguageCode::Java, 413);
+
+pub fn sent_by((language, version): Library, request: RemotingCommand) -> RemotingCommand {
+    RemotingCommand { language, version, ..request }
+}
+
+/// The code of the response; `None` without one.
+async fn code(client: &Client, library: Library, request: RemotingCommand) -> Option<i32> {
+    let response = timeout(Duration::from_secs(20), client.call(sent_by(library, request))).await;
+    response.ok().map(|response| response.code)
+}
+
+fn send_back(offset: i64) -> RemotingCommand {
+    let header =
+        ConsumerSendMsgBackRequestHeader { group: "G".into(), offset, delay_level: 1, ..Default::default() };
+    RemotingCommand::request_with(RequestCode::ConsumerSendMsgBack, &header)
+}
+
+fn query(topic: &str) -> RemotingCommand {
+    let header = QueryConsumerOffsetRequestHeader {
+        consumer_group: "G".into(),
+        topic: topic.into(),
+        ..Default::default()
+    };
+    RemotingCommand::request_with(RequestCode::QueryConsumerOffset, &header)
+}
+
+fn members() -> RemotingCommand {
+    RemotingCommand::request(RequestCode::GetConsumerListByGroup).with_ext("consumerGroup", "G")
+}
+
+/// A group that n0 leads, and the position of its one message.
+async fn start() -> (Trio, i64) {
+    let trio = Trio::start(&[]).await;
+    trio.hand_over_to(0).await;
+    let client = trio.client(0);
+    client.send("T", 0, "fails once", "").await;
+    let position = client.pull_found("G", "T", 0, 0).await.messages[0].physical;
+    (trio, position as i64)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_without_a_majority_sends_no_error_that_a_client_misreads() {
+    let (trio, position) = start().await;
+    for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+        trio.memory().cut(host(one), host(other));
+    }
+    for client in trio.clients() {
+        for (library, request) in [(GO, send_back(position)), (JAVA_4, query("T")), (GO, members())] {
+            assert_eq!(code(&client, library, request.clone()).await, None);
+            assert_eq!(code(&client, JAVA_5, request).await, Some(14));
+        }
+        let began = Instant::now();
+        let response = client.call(sent_by(CPP, query("T"))).await;
+        assert_eq!((response.code, response.ext_fields.get("offset")), (0, Some("-2")));
+        assert!(began.elapsed() < Duration::from_secs(5), "C++ skips the queue after a timeout");
+    }
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_and_follower_withhold_failures_and_nothing_else() {
+    let (trio, position) = start().await;
+    for client in trio.clients() {
+        assert_eq!(code(&client, GO, send_back(1 << 40)).await, None);
+        assert_eq!(code(&client, GO, send_back(position)).await, Some(0));
+        assert_eq!(code(&client, GO, members()).await, Some(1), "the group has no members");
+        for library in [JAVA_4, CPP] {
+            assert_eq!(code(&client, library, query("T")).await, Some(0));
+            assert_eq!(code(&client, library, query("Other")).await, Some(22));
+        }
+    }
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_send_back_of_go_follows_a_frozen_leader_to_its_successor() {
+    let (trio, position) = start().await;
+    let client = trio.client(1);
+    client.send("T", 0, "connects the follower to its leader", "").await;
+    [1, 2].into_iter().for_each(|other| trio.memory().cut(host(0), host(other)));
+    assert_eq!(code(&client, GO, send_back(position)).await, Some(0));
+    assert_eq!(client.pull_found("G", "%RETRY%G", 0, 0).await.bodies(), ["fails once"]);
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_offset_query_of_java_4_outlasts_three_seconds_without_a_leader() {
+    let (trio, _) = start().await;
+    let client = trio.client(0);
+    [1, 2].into_iter().for_each(|other| trio.memory().cut(host(0), host(other)));
+    sleep(Duration::from_secs(2)).await;
+    let mend = async {
+        sleep(Duration::from_secs(3)).await;
+        [1, 2].into_iter().for_each(|other| trio.memory().mend(host(0), host(other)));
+    };
+    assert_eq!(tokio::join!(code(&client, JAVA_4, query("T")), mend).0, Some(0));
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_withheld_response_does_not_delay_a_shutdown() {
+    let (_world, broker, client) = World::serving(&[]).await;
+    assert_eq!(code(&client, GO, send_back(0)).await, None);
+    let began = Instant::now();
+    broker.stop().await.expect("it stops");
+    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+}
