@@ -138,6 +138,7 @@ impl Broker {
                 &registration,
                 RegistrarParts {
                     config: Arc::clone(&parts.config),
+                    shared_config: Arc::clone(&parts.shared_config),
                     identity: parts.identity.clone(),
                     topics: Arc::clone(&parts.topics),
                     log: Arc::clone(&parts.log),

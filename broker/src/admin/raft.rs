@@ -11,9 +11,11 @@ use protocol::{RequestCode, own_fields};
 
 use crate::config::number_of;
 use crate::error::BrokerError;
+use crate::log::change;
 use crate::log::raft::RaftReplica;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Answer, Request, Row, Run, success};
+use crate::shared_config::GroupZone;
 
 /// The field of READY that asks whether the store was restored. The response has the generation of a Raft group, or the position up to
 /// which a master has restored messages; 0 for neither.
@@ -50,7 +52,8 @@ fn status(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
     Ok(success().with_body(replica(parts)?.status().encode()))
 }
 
-/// READY: whether this replica votes and has caught up, so that another one may be restarted. Load balancers read its role too.
+/// READY: whether this replica votes, has caught up and knows the consumers, so that another one may be restarted. Load balancers
+/// read its role too.
 async fn ready(parts: Arc<BrokerParts>, request: Request) -> Answer {
     if let Some(replica) = parts.log.replica()
         && let Some(what) = replica.lacks_for_restart().await
@@ -95,11 +98,21 @@ async fn remove_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
     Ok(success())
 }
 
-/// RAFT_TRANSFER_LEADER.
+/// RAFT_TRANSFER_LEADER. A group without a preferred leader moves to the zone of the target, once that leads.
 async fn transfer_leader(parts: Arc<BrokerParts>, request: Request) -> Answer {
     let header: RaftTransferLeaderRequestHeader = request.header()?;
     let to = header.node.as_ref().map(|node| number(node)).transpose()?;
-    replica(&parts)?.move_lead(to).await?;
+    let known = parts.shared_config.group_zone().filter(|_| parts.config.get().raft.preferred().is_empty());
+    let moved = known.zip(to);
+    // A full disk refuses these changes, and must not prevent the transfer.
+    if let Some((known, to)) = &moved {
+        let _ = change(&*parts.log, &[GroupZone { home: format!("n{to}"), ..known.clone() }.change()]).await;
+    }
+    let outcome = replica(&parts)?.move_lead(to).await;
+    if let Some((known, _)) = moved.filter(|_| outcome.is_err()) {
+        let _ = change(&*parts.log, &[known.change()]).await;
+    }
+    outcome?;
     Ok(success())
 }
 

@@ -1,6 +1,7 @@
 //! The steps of startup and shutdown that concern the whole broker. `broker.rs` runs them in order.
 
 pub(crate) mod announcement;
+mod group_zone;
 pub(crate) mod housekeeping;
 pub(crate) mod liveness;
 pub(crate) mod planned_stop;

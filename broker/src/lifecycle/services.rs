@@ -5,6 +5,7 @@ use std::sync::Arc;
 use daemon::Tasks;
 use runtime::Activity;
 
+use super::group_zone;
 use crate::admin;
 use crate::delay::{self, DelayParts};
 use crate::error::BrokerError;
@@ -68,6 +69,7 @@ pub(crate) fn start(
         }
     });
     admin::follow_shared_config(parts, tasks);
+    group_zone::start(tasks, parts);
     parts.accounts.iter().for_each(|accounts| accounts.watch(tasks));
     Ok(vec![Box::new(delays), Box::new(timers), Box::new(transaction_checks)])
 }

@@ -22,6 +22,7 @@ use super::body::{Encoded, RegistrationBody, Standing};
 use super::group_report::{claim_text, keep_reporting};
 use crate::config::{Identity, LiveConfig};
 use crate::log::{BrokerLog, Registration};
+use crate::shared_config::SharedConfig;
 use crate::stats::Stats;
 use crate::topic::{RegistrationBarrier, TopicTable};
 
@@ -47,6 +48,7 @@ enum NotRegistered {
 /// What registering needs.
 pub(crate) struct RegistrarParts {
     pub(crate) config: Arc<LiveConfig>,
+    pub(crate) shared_config: Arc<SharedConfig>,
     pub(crate) identity: Identity,
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) log: Arc<dyn BrokerLog>,
@@ -319,9 +321,10 @@ impl Registrar {
         if let Some(claim) = self.parts.log.replica().and_then(|replica| replica.claim()) {
             request.ext_fields.insert(own_fields::GROUP_CLAIM, &claim_text(Some(claim)));
         }
+        let group_zone = self.parts.shared_config.group_zone();
         let mut fields = vec![
             (own_fields::EXTERNAL_ADDRESS, &config.broker.external_address),
-            (ZONE_NAME, &config.broker.zone),
+            (ZONE_NAME, group_zone.as_ref().map_or(&config.broker.zone, |zone| &zone.name)),
         ];
         if !self.parts.barrier.is_group_address_withdrawn() {
             fields.push((own_fields::GROUP_ADDRESS, &config.raft.group_address));

@@ -6,13 +6,32 @@ use diagnostics::Overridden;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
-use crate::state::{Effect, StateError, Table, TableId, decode, encode};
+use crate::state::{Change, Effect, StateError, Table, TableId, decode, encode};
 
 pub(crate) const TABLE: TableId = TableId::SharedConfig;
 
 /// Before a key: the change withdraws the key's value. The same change has the key with a value for replicas of 0.3.0, which keep the
 /// mark in their tables and do not understand it.
 pub(crate) const UNSET: char = '-';
+
+/// The keys of a [`GroupZone`]. They begin with [`UNSET`], so that replicas of 0.4.0 keep them and take them for no setting.
+const ZONE: &str = "-groupZone";
+const ZONE_HOME: &str = "-groupZoneHome";
+
+/// The zone that all replicas of a group register.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct GroupZone {
+    pub(crate) name: String,
+    /// The replica whose zone the group takes when it leads, unless another one is preferred.
+    pub(crate) home: String,
+}
+
+impl GroupZone {
+    /// The change that records it.
+    pub(crate) fn change(&self) -> Change {
+        Change::new(TABLE, &BTreeMap::from([(ZONE, &self.name), (ZONE_HOME, &self.home)]))
+    }
+}
 
 /// Key → the number of its last change, and its value. The number makes a replica take a value again that it has changed on its own.
 type Values = BTreeMap<String, (u64, String)>;
@@ -60,6 +79,12 @@ impl SharedConfig {
         let values = self.values.read();
         found.retain(|key, (number, _)| values.get(key).is_some_and(|(last, _)| last == number));
         found.into_iter().map(|(key, (_, overridden))| (key, overridden)).collect()
+    }
+
+    /// The group's zone, if a leader has recorded one.
+    pub(crate) fn group_zone(&self) -> Option<GroupZone> {
+        let values = self.values.read();
+        Some(GroupZone { name: values.get(ZONE)?.1.clone(), home: values.get(ZONE_HOME)?.1.clone() })
     }
 
     /// Whether every change has been taken over.

@@ -230,7 +230,32 @@ async fn name_servers_and_the_advertised_address_change_at_run_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_is_in_the_zone_of_its_leader() {
+async fn a_group_keeps_its_zone_through_a_failover_and_a_restart_of_the_name_server() {
+    for preferred in ["n1", ""] {
+        let mut trio = Trio::unstarted(&[("namesrvAddr", NAME_SERVER), ("preferredLeaderIds", preferred)]);
+        let names = name_server(&trio, 0);
+        for (number, zone) in ["az0", "az1", "az2"].into_iter().enumerate() {
+            trio.set("rocketmq.zone", zone);
+            trio.start_again(number).await;
+        }
+        trio.hand_over_to(1).await;
+        trio.client(1).send("T", 0, "creates the topic", "").await;
+        let in_zone = |zone: &str| stock_request().with_ext("__ZONE_MODE", "true").with_ext(ZONE_NAME, zone);
+        until_route(&trio, NAME_SERVER, in_zone("az1"), &WITH_LEADER).await;
+        trio.stop_one(1).await;
+        names.stop().await;
+        let _names = name_server(&trio, 0);
+        tokio::time::sleep(Duration::from_secs(40)).await;
+        for zone in ["az0", "az1", "az2"] {
+            let brokers = brokers(&trio, NAME_SERVER, in_zone(zone)).await;
+            assert_eq!(brokers.is_empty(), zone != "az1", "{zone} {preferred}");
+        }
+        trio.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_without_a_preferred_leader_moves_to_the_zone_of_a_transfer() {
     let (trio, _names) = start(&[GROUP, ("rocketmq.zone", "az1")]).await;
     until_route(&trio, NAME_SERVER, route_request("T"), &WITH_LEADER).await;
     update(&trio.client(2), "rocketmq.zone=az2").await;
