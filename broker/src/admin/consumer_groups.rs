@@ -1,20 +1,19 @@
-//! Consumer groups, their members, and their subscriptions.
+//! Consumer groups and their subscriptions.
 
 use std::sync::Arc;
 
 use protocol::RequestCode;
 use protocol::body::{
-    Body, GetConsumerListByGroupResponseBody, GroupForbidden, GroupList, QuerySubscriptionResponseBody,
-    SubscriptionGroupConfig, SubscriptionGroupList, TopicList,
+    Body, GroupForbidden, GroupList, QuerySubscriptionResponseBody, SubscriptionGroupConfig,
+    SubscriptionGroupList, TopicList,
 };
 use protocol::header::{
-    GetConsumerListByGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader,
-    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader,
-    QueryTopicsByConsumerRequestHeader, UpdateGroupForbiddenRequestHeader,
+    GetSubscriptionGroupConfigRequestHeader, QuerySubscriptionByConsumerRequestHeader,
+    QueryTopicConsumeByWhoRequestHeader, QueryTopicsByConsumerRequestHeader,
+    UpdateGroupForbiddenRequestHeader,
 };
 
 use super::lite_lag::groups_by_parent;
-use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success};
 
@@ -30,7 +29,6 @@ pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
         Row::new(Code::UpdateAndGetGroupForbidden, Change, Run::waits(parts, forbid)),
         Row::new(Code::GetAllSubscriptionGroupConfig, Read, Run::worker(parts, all)),
         Row::new(Code::GetSubscriptionGroupConfig, Read, Run::waits(parts, get)),
-        Row::new(Code::GetConsumerListByGroup, Read, Run::here(parts, members)).unfenced(),
         Row::new(Code::QueryTopicConsumeByWho, Read, Run::worker(parts, groups_of_topic)),
         Row::new(Code::QueryTopicsByConsumer, Read, Run::worker(parts, topics_of_group)),
         Row::new(Code::QuerySubscriptionByConsumer, Read, Run::here(parts, subscription)).unfenced(),
@@ -58,18 +56,6 @@ async fn forbid(parts: Arc<BrokerParts>, request: Request) -> Answer {
     }
     let readable = Some(!parts.groups.read().is_forbidden(&group, &topic));
     Ok(success().with_body(GroupForbidden { group, readable, topic }.encode()))
-}
-
-/// GET_CONSUMER_LIST_BY_GROUP. A group without members is an error: an empty list would make its consumers drop all
-/// their queues.
-fn members(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
-    let header: GetConsumerListByGroupRequestHeader = request.header()?;
-    let clients = parts.clients.read();
-    let group = clients.consumer_group(&header.consumer_group);
-    let group =
-        group.ok_or_else(|| BrokerError::GroupEmpty { group: header.consumer_group.as_str().to_owned() })?;
-    let consumer_id_list = group.client_ids().into_iter().collect();
-    Ok(success().with_body(GetConsumerListByGroupResponseBody { consumer_id_list }.encode()))
 }
 
 /// GET_ALL_SUBSCRIPTIONGROUP_CONFIG, for tools and slaves.

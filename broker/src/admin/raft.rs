@@ -60,6 +60,7 @@ async fn ready(parts: Arc<BrokerParts>, request: Request) -> Answer {
     {
         return Err(BrokerError::NotReady { what });
     }
+    parts.clients.until_copied().await?;
     let role = if parts.log.is_leader() { own_fields::LEADER } else { own_fields::FOLLOWER };
     let response = success().with_ext(own_fields::ROLE, role);
     if !request.command.ext_fields.contains(RESTORED) {

@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use progress::Membership;
-use protocol::body::{Body, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
+use protocol::body::{
+    Body, ConsumerConnection, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel,
+};
 use protocol::header::{
     GetConsumerRunningInfoRequestHeader, NotifyConsumerIdsChangedRequestHeader,
     NotifyUnsubscribeLiteRequestHeader,
 };
 use protocol::{LanguageCode, RemotingCommand, RequestCode};
 use runtime::Runtime;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::consumers::{ConsumerGroup, ConsumerSettings};
 use super::lite_channels::LiteChannels;
@@ -29,11 +31,15 @@ use crate::stats::{StatName, Stats};
 
 /// How long a client may take to report its subscriptions.
 const SUBSCRIPTIONS_WITHIN: Duration = Duration::from_secs(1);
+/// How long a request waits for a replica that starts to copy its peers' consumers.
+const COPIED_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// The clients that are connected to one broker.
 #[derive(Debug)]
 pub(crate) struct Clients {
     registry: RwLock<ClientRegistry>,
+    /// False on a replica until it has copied its peers' consumers.
+    has_copied: watch::Sender<bool>,
     lite_channels: LiteChannels,
     groups: Arc<GroupTable>,
     config: Arc<LiveConfig>,
@@ -86,8 +92,10 @@ impl Clients {
         runtime: Runtime,
     ) -> Self {
         let limits = RegistryLimits { groups: config.get().broker.groups_max, ..RegistryLimits::default() };
+        let has_copied = watch::Sender::new(!config.get().raft.enabled);
         Self {
             registry: RwLock::new(ClientRegistry::new(limits)),
+            has_copied,
             lite_channels: LiteChannels::default(),
             groups,
             config,
@@ -110,14 +118,45 @@ impl Clients {
         }
     }
 
-    /// Registers a client after a heartbeat. `notifies` says whether to notify the members of its groups: all replicas keep the
-    /// registry, only the leader notifies.
-    pub(crate) fn register(
-        &self,
-        sender: Sender,
-        data: HeartbeatData,
-        notifies: bool,
-    ) -> Result<(), BrokerError> {
+    /// Fails on a replica that has yet to copy its peers' consumers. A partial list of members would give a queue two consumers.
+    pub(crate) fn check_copied(&self) -> Result<(), BrokerError> {
+        let what = "is still copying the members of consumer groups from its peers";
+        if *self.has_copied.borrow() { Ok(()) } else { Err(BrokerError::NotReady { what }) }
+    }
+
+    /// The same after a short wait for the copies.
+    pub(crate) async fn until_copied(&self) -> Result<(), BrokerError> {
+        let mut has_copied = self.has_copied.subscribe();
+        drop(tokio::time::timeout(COPIED_WITHIN, has_copied.wait_for(|has| *has)).await);
+        self.check_copied()
+    }
+
+    /// Records that every peer was asked once.
+    pub(super) fn note_copied(&self) {
+        self.has_copied.send_replace(true);
+    }
+
+    /// Applies a peer's list of a group's members.
+    pub(super) fn copy(&self, group: &str, peer: &str, list: ConsumerConnection) {
+        let mut registry = self.registry.write();
+        let connected = registry.consumer_group(group).map(ConsumerGroup::client_ids).unwrap_or_default();
+        let has_left = registry.copied.apply(group, peer, list, connected);
+        drop(registry);
+        if has_left {
+            self.notify_members(group);
+        }
+    }
+
+    /// Counts only the clients that send heartbeats here from now on.
+    pub(super) fn drop_copies(&self) {
+        self.note_copied();
+        let copied = std::mem::take(&mut self.registry.write().copied);
+        copied.names().iter().for_each(|group| self.notify_members(group));
+    }
+
+    /// Registers a client after a heartbeat. Followers and slaves notify the members too: the master may be down, and the leader has
+    /// no connection to a copied member.
+    pub(crate) fn register(&self, sender: Sender, data: HeartbeatData) -> Result<(), BrokerError> {
         let client = Client {
             connection_id: sender.channel.id(),
             channel: sender.channel,
@@ -128,7 +167,7 @@ impl Clients {
             last_heartbeat: self.runtime.now(),
             last_heartbeat_ms: self.runtime.unix_ms(),
         };
-        let outcome = self.register_groups(data, &client, notifies);
+        let outcome = self.register_groups(data, &client);
         if client.channel.is_closed() {
             // It was closed during this call, maybe after `closed` ran for it, so it must be removed here. That also holds for a
             // refused heartbeat: some of its groups may have the client.
@@ -137,14 +176,9 @@ impl Clients {
         outcome
     }
 
-    fn register_groups(
-        &self,
-        data: HeartbeatData,
-        client: &Client,
-        notifies: bool,
-    ) -> Result<(), BrokerError> {
+    fn register_groups(&self, data: HeartbeatData, client: &Client) -> Result<(), BrokerError> {
         for consumer in data.consumer_data_set {
-            self.register_consumer(consumer, client, notifies)?;
+            self.register_consumer(consumer, client)?;
         }
         for producer in data.producer_data_set {
             match self.registry.write().register_producer(&producer.group_name, client) {
@@ -158,12 +192,7 @@ impl Clients {
         Ok(())
     }
 
-    fn register_consumer(
-        &self,
-        consumer: ConsumerData,
-        client: &Client,
-        notifies: bool,
-    ) -> Result<(), BrokerError> {
+    fn register_consumer(&self, consumer: ConsumerData, client: &Client) -> Result<(), BrokerError> {
         let settings = ConsumerSettings {
             consume_type: consumer.consume_type,
             message_model: consumer.message_model,
@@ -184,7 +213,7 @@ impl Clients {
                     tracing::info!(group, client, %peer, "a consumer joined its group");
                 }
                 self.stats.by_name.add(StatName::ConsumerRegisterTime, &group, 1);
-                if notifies && settings.message_model != MessageModel::Broadcasting {
+                if settings.message_model != MessageModel::Broadcasting {
                     self.notify_members(&group);
                 }
             }
@@ -314,8 +343,9 @@ impl Clients {
 
     /// Notifies the members of a group that they must rebalance, if group and broker have that enabled.
     fn notify_members(&self, group: &str) {
+        // A slave has no row for a group that is new since its master went down.
         let is_wanted =
-            self.groups.get(group).is_some_and(|group| group.config.notify_consumer_ids_changed_enable);
+            self.groups.get(group).is_none_or(|group| group.config.notify_consumer_ids_changed_enable);
         if !is_wanted || !self.config.get().broker.notify_consumer_ids {
             return;
         }
@@ -402,11 +432,8 @@ mod tests {
             ..HeartbeatData::default()
         };
         let channel = Arc::clone(member) as _;
-        clients.register(
-            Sender { channel, user: "".into(), language: LanguageCode::Java, version: 479 },
-            data,
-            true,
-        )
+        clients
+            .register(Sender { channel, user: "".into(), language: LanguageCode::Java, version: 479 }, data)
     }
 
     #[test]

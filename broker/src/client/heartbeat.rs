@@ -52,14 +52,13 @@ async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer 
     let mut data = HeartbeatData::decode(request.body())?;
     check_heartbeat(&data)?;
     // A follower creates nothing: it only keeps the registry up to date, and the leader gets the same heartbeat.
-    let leads = service.log.is_leader();
-    if leads {
+    if service.log.is_leader() {
         service.create_missing(&mut data).await?;
     }
     let (language, version) = (request.command.language, request.command.version);
     let user = request.user().into();
     let channel = Arc::clone(request.caller.channel());
-    service.clients.register(Sender { channel, user, language, version }, data, leads)?;
+    service.clients.register(Sender { channel, user, language, version }, data)?;
     Ok(success())
 }
 

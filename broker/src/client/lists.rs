@@ -1,20 +1,26 @@
-//! The lists of connected clients. They have the clients of all replicas, whichever is asked.
+//! The lists of connected clients. Those for tools have the clients of all replicas, whichever is asked.
 //!
 //! A client that is connected to several replicas is listed once, with its connection to the leader.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::body::{
-    Body, Connection as ConnectionBody, ConsumerConnection, ProducerConnection, ProducerInfo,
-    ProducerTableInfo,
+    Body, Connection as ConnectionBody, ConsumerConnection, GetConsumerListByGroupResponseBody,
+    ProducerConnection, ProducerInfo, ProducerTableInfo,
 };
-use protocol::header::{GetConsumerConnectionListRequestHeader, GetProducerConnectionListRequestHeader};
+use protocol::header::{
+    GetConsumerConnectionListRequestHeader, GetConsumerListByGroupRequestHeader,
+    GetProducerConnectionListRequestHeader,
+};
 use protocol::{RemotingCommand, RequestCode};
 
 use super::clients::Clients;
+use super::consumers::ConsumerSettings;
+use super::peer_consumers::{PeerConsumers, WITH_COPIES};
 use super::registry::Client;
+use super::subscription::Subscription;
 use crate::error::BrokerError;
 use crate::request::{Access, Answer, OtherReplicas, Request, Row, Run, success};
 
@@ -25,16 +31,31 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) struct ClientLists {
     pub(crate) clients: Arc<Clients>,
     pub(crate) replicas: Arc<OtherReplicas>,
+    pub(crate) peers: Arc<PeerConsumers>,
 }
 
 pub(super) fn rows(lists: &Arc<ClientLists>) -> Vec<Row> {
     use RequestCode as Code;
     let row = |code, run| Row::new(code, Access::Read, run).collected();
     vec![
+        Row::new(Code::GetConsumerListByGroup, Access::Read, Run::waits(lists, members)).unfenced(),
         row(Code::GetConsumerConnectionList, Run::waits(lists, consumers)),
         row(Code::GetProducerConnectionList, Run::waits(lists, producers)),
         row(Code::GetAllProducerInfo, Run::waits(lists, all_producers)),
     ]
+}
+
+/// GET_CONSUMER_LIST_BY_GROUP. A group without members is an error: an empty list would make its consumers drop all
+/// their queues.
+async fn members(lists: Arc<ClientLists>, request: Request) -> Answer {
+    let GetConsumerListByGroupRequestHeader { consumer_group: group } = request.header()?;
+    lists.clients.until_copied().await?;
+    lists.peers.refresh(&group).await;
+    let consumer_id_list = lists.clients.read().member_ids(&group);
+    if consumer_id_list.is_empty() {
+        return Err(BrokerError::GroupEmpty { group: group.as_str().to_owned() });
+    }
+    Ok(success().with_body(GetConsumerListByGroupResponseBody { consumer_id_list }.encode()))
 }
 
 /// GET_CONSUMER_CONNECTION_LIST.
@@ -42,7 +63,11 @@ async fn consumers(lists: Arc<ClientLists>, request: Request) -> Answer {
     let header: GetConsumerConnectionListRequestHeader = request.header()?;
     let command = RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header);
     let of_others = lists.of_others::<ConsumerConnection>(&request, command).await;
-    let mut all = lists.consumers_of(&header.consumer_group).into_iter().chain(of_others);
+    let with_copies = request.command.ext_fields.contains(WITH_COPIES);
+    if with_copies {
+        lists.clients.check_copied()?;
+    }
+    let mut all = lists.consumers_of(&header.consumer_group, with_copies).into_iter().chain(of_others);
     let offline = || BrokerError::ConsumerOffline { group: header.consumer_group.as_str().to_owned() };
     let mut whole = all.next().ok_or_else(offline)?;
     for more in all {
@@ -102,19 +127,33 @@ impl ClientLists {
         answers.iter().filter_map(|answer| B::decode(&answer.body).ok()).collect()
     }
 
-    fn consumers_of(&self, group: &str) -> Option<ConsumerConnection> {
+    /// The lists of this broker.
+    fn consumers_of(&self, group: &str, with_copies: bool) -> Vec<ConsumerConnection> {
         let clients = self.clients.read();
-        let group = clients.consumer_group(group)?;
-        let subscriptions = group.subscriptions.iter();
-        Some(ConsumerConnection {
-            connection_set: group.members().map(connection_body).collect(),
-            consume_from_where: Some(group.settings.consume_from_where),
-            consume_type: Some(group.settings.consume_type),
-            message_model: Some(group.settings.message_model),
-            subscription_table: subscriptions
-                .map(|(topic, wanted)| (topic.to_string(), wanted.data.clone()))
-                .collect(),
-        })
+        let own = clients.consumer_group(group).map(|group| {
+            group_body(group.members().map(connection_body), group.settings, &group.subscriptions)
+        });
+        let copied = clients.copied.get(group).filter(|_| with_copies);
+        let copied =
+            copied.map(|group| group_body(group.members().cloned(), group.settings, &group.subscriptions));
+        own.into_iter().chain(copied).collect()
+    }
+}
+
+fn group_body(
+    members: impl Iterator<Item = ConnectionBody>,
+    settings: ConsumerSettings,
+    subscriptions: &BTreeMap<Box<str>, Arc<Subscription>>,
+) -> ConsumerConnection {
+    ConsumerConnection {
+        connection_set: members.collect(),
+        consume_from_where: Some(settings.consume_from_where),
+        consume_type: Some(settings.consume_type),
+        message_model: Some(settings.message_model),
+        subscription_table: subscriptions
+            .iter()
+            .map(|(topic, wanted)| (topic.to_string(), wanted.data.clone()))
+            .collect(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod clients;
 mod consumers;
+mod copied;
 mod departed;
 mod forwarded_requests;
 mod heartbeat;
@@ -13,6 +14,7 @@ mod mailboxes;
 mod members;
 mod offset_requests;
 mod order_locks;
+mod peer_consumers;
 mod producers;
 mod pulled_offsets;
 mod registry;
@@ -31,6 +33,7 @@ pub(crate) use lists::ClientLists;
 pub(crate) use lock_requests::LockRequests;
 pub(crate) use offset_requests::{OffsetRequests, check_queue, is_young};
 pub use order_locks::{LockQueue, OrderLocks};
+pub(crate) use peer_consumers::PeerConsumers;
 pub use pulled_offsets::PulledOffsets;
 pub use registry::{Client, ClientRegistry, Expired, Registered, RegistryLimits};
 pub(crate) use relayed_clients::RelayedClients;

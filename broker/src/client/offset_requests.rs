@@ -10,7 +10,7 @@ use store::MessageStore;
 
 use super::clients::Clients;
 use crate::config::{Config, LiveConfig};
-use crate::consumer_group::GroupTable;
+use crate::consumer_group::GroupWriter;
 use crate::consumer_offset::{Consumer, OffsetTable};
 use crate::error::BrokerError;
 use crate::log::raft::RaftReplica;
@@ -22,7 +22,7 @@ use crate::topic::{Topic, TopicTable};
 /// What these requests need.
 pub(crate) struct OffsetRequests {
     pub(crate) topics: Arc<TopicTable>,
-    pub(crate) groups: Arc<GroupTable>,
+    pub(crate) groups: Arc<GroupWriter>,
     pub(crate) offsets: Arc<OffsetTable>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) store: Arc<MessageStore>,
@@ -111,8 +111,19 @@ impl OffsetRequests {
     /// Whether this is a lite topic of a lite group's parent. The group's offset there is in the table of lite groups.
     fn is_own_lite_topic(&self, group: &str, topic: &str) -> bool {
         light::lite_topic_of(topic).is_some_and(|(parent, _)| {
-            self.groups.get(group).is_some_and(|group| group.lite().is_some_and(|lite| lite.parent == parent))
+            self.groups
+                .table
+                .get(group)
+                .is_some_and(|group| group.lite().is_some_and(|lite| lite.parent == parent))
         })
+    }
+
+    /// A slave creates no groups. There a group also counts if its members' heartbeats would have created it at the master.
+    fn has_group(&self, group: &str) -> bool {
+        self.groups.find(group).is_some()
+            || (self.log.slave().is_some()
+                && self.groups.check_new(group).is_ok()
+                && self.clients.read().consumer_group(group).is_some())
     }
 
     fn topic(&self, name: &str) -> Option<Arc<Topic>> {
@@ -204,9 +215,9 @@ impl OffsetRequests {
     /// Notes an offset, if it is valid.
     fn note(&self, request: &Request, note: impl FnOnce(Consumer<'_>, i64)) -> Result<(), BrokerError> {
         let header = self.update_of(request)?;
-        let group = self.groups.get_or_light(&header.consumer_group, &*self.log, &self.config);
-        group
-            .ok_or_else(|| BrokerError::GroupUnknown { group: header.consumer_group.as_str().to_owned() })?;
+        if !self.has_group(&header.consumer_group) {
+            return Err(BrokerError::GroupUnknown { group: header.consumer_group.as_str().to_owned() });
+        }
         let topic = self.topic(&header.topic);
         let topic =
             topic.ok_or_else(|| BrokerError::TopicUnknown { topic: header.topic.as_str().to_owned() })?;

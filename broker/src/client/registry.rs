@@ -4,6 +4,7 @@
 //! Everything that heartbeats can grow has a limit. Heartbeats write to it; pulls and sends read it.
 
 use super::consumers::{ConsumerGroup, ConsumerSettings};
+use super::copied::CopiedGroups;
 use super::departed::{DepartedGroup, DepartedGroups};
 use super::limits::bytes_of;
 use super::members::Filters;
@@ -114,6 +115,8 @@ impl Memberships {
 pub struct ClientRegistry<C = Arc<dyn ClientChannel>> {
     producers: Producers<C>,
     consumers: HashMap<Box<str>, ConsumerGroup<C>>,
+    /// The consumers that only peers have heard from so far.
+    pub(super) copied: CopiedGroups,
     departed: DepartedGroups,
     connections: HashMap<u64, Memberships>,
     limits: RegistryLimits,
@@ -129,6 +132,7 @@ impl<C: Clone> ClientRegistry<C> {
         Self {
             producers: Producers::default(),
             consumers: HashMap::new(),
+            copied: CopiedGroups::default(),
             departed: DepartedGroups::default(),
             connections: HashMap::new(),
             limits,
@@ -183,6 +187,8 @@ impl<C: Clone> ClientRegistry<C> {
         let is_new = members.join(client, settings);
         let wants_else = self.replace(group, subscriptions);
         match (is_new, wants_else) {
+            // The group has counted on this member already.
+            (true, _) if self.copied.remove(group, &client.client_id) => Registered::Known,
             (true, _) => Registered::Joined,
             (false, true) => Registered::Changed,
             (false, false) => Registered::Known,
@@ -290,8 +296,19 @@ impl<C: Clone> ClientRegistry<C> {
         group: &str,
         topic: &str,
     ) -> Option<(ConsumerSettings, Option<Arc<Subscription>>)> {
-        let group = self.consumers.get(group)?;
-        Some((group.settings, group.subscriptions.get(topic).cloned()))
+        let own = self.consumers.get(group).map(|group| (group.settings, group.subscriptions.get(topic)));
+        let copied = self.copied.get(group).map(|group| (group.settings, group.subscriptions.get(topic)));
+        let newest =
+            copied.into_iter().chain(own).max_by_key(|(_, known)| known.map(|known| known.data.sub_version));
+        newest.map(|(settings, subscription)| (settings, subscription.cloned()))
+    }
+
+    /// The ids of the members that share a group's queues, copies included, in order.
+    pub(crate) fn member_ids(&self, group: &str) -> Vec<String> {
+        let mut ids = self.consumers.get(group).map(ConsumerGroup::client_ids).unwrap_or_default();
+        let copied = self.copied.get(group).into_iter().flat_map(|group| group.members());
+        ids.extend(copied.map(|member| member.client_id.clone()));
+        ids.into_iter().collect()
     }
 
     /// Like [`Self::subscription`]; for a group without members, as it was when the last one left.

@@ -147,7 +147,7 @@ impl RelayedClients {
         if is_alive {
             let (language, version) = (request.command.language, request.command.version);
             let user = Arc::clone(&client.key.0);
-            self.clients.register(Sender { channel: client, user, language, version }, data, true)?;
+            self.clients.register(Sender { channel: client, user, language, version }, data)?;
         }
         own.into_iter().for_each(|(group, filters)| self.clients.describe(&group, number, filters));
         Ok(has_reconnected)

@@ -7,7 +7,9 @@ use tokio::runtime::Handle;
 
 use crate::admin;
 use crate::auth::{self, AuthRequests};
-use crate::client::{self, ClientLists, ForwardedRequests, HeartbeatRequests, LockRequests, OffsetRequests};
+use crate::client::{
+    self, ClientLists, ForwardedRequests, HeartbeatRequests, LockRequests, OffsetRequests, PeerConsumers,
+};
 use crate::feature::Feature;
 use crate::lite::{self, LiteParts, LiteService};
 use crate::message::{
@@ -22,8 +24,8 @@ use crate::tiered::{TieredParts, TieredService};
 use crate::timer::{self, Recalls};
 use crate::transaction::{self, TransactionRequests};
 
-/// Every request that this broker serves. Must be called once, on the runtime that serves connections. The task that shares
-/// the handlers' state of POP ends with `tasks`.
+/// Every request that this broker serves. Must be called once, on the runtime that serves connections. The tasks that share
+/// the handlers' state end with `tasks`.
 pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestTable {
     let send_backs = send_back(parts);
     let popper = popper(parts, Arc::clone(&send_backs));
@@ -32,7 +34,7 @@ pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestT
     pop::start_reviving(tasks, &popper, &parts.writer, move || timers.figures().delivered_before_ms);
     let subjects = [
         admin::rows(parts),
-        client_rows(parts),
+        client_rows(parts, tasks),
         message::rows(&send_requests(parts), &send_backs, &puller(parts), &queries(parts)),
         pop::rows(&popper, &assignments(parts)).into_iter().map(|row| lite::share_row(&lite, row)).collect(),
         lite.rows(),
@@ -44,7 +46,7 @@ pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestT
     RequestTable::new(subjects.into_iter().flatten().collect())
 }
 
-fn client_rows(parts: &BrokerParts) -> Vec<Row> {
+fn client_rows(parts: &BrokerParts, tasks: &daemon::Tasks) -> Vec<Row> {
     let heartbeats = HeartbeatRequests {
         relayed: Arc::clone(&parts.relayed_clients),
         clients: Arc::clone(&parts.clients),
@@ -61,7 +63,7 @@ fn client_rows(parts: &BrokerParts) -> Vec<Row> {
     let offsets = OffsetRequests {
         clients: Arc::clone(&parts.clients),
         topics: Arc::clone(&parts.topics),
-        groups: Arc::clone(&parts.groups),
+        groups: Arc::clone(&parts.group_writer),
         offsets: Arc::clone(&parts.offsets),
         store: Arc::clone(&parts.store),
         log: Arc::clone(&parts.log),
@@ -69,7 +71,15 @@ fn client_rows(parts: &BrokerParts) -> Vec<Row> {
     };
     let replicas = OtherReplicas::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
     let replicas = Arc::new(replicas);
-    let lists = ClientLists { clients: Arc::clone(&parts.clients), replicas: Arc::clone(&replicas) };
+    let peers = Arc::new(PeerConsumers {
+        clients: Arc::clone(&parts.clients),
+        groups: Arc::clone(&parts.groups),
+        replicas: Arc::clone(&replicas),
+        log: Arc::clone(&parts.log),
+        config: Arc::clone(&parts.config),
+    });
+    tasks.until_stopped("consumers of peers", Arc::clone(&peers).run());
+    let lists = ClientLists { peers, clients: Arc::clone(&parts.clients), replicas: Arc::clone(&replicas) };
     let forwarded = ForwardedRequests {
         replicas,
         clients: Arc::clone(&parts.clients),

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use progress::{Provenance, ResetStep};
-use protocol::ResponseCode;
 use protocol::header::PullMessageRequestHeader;
+use protocol::{ResponseCode, sys_flag};
 use runtime::{Pool, Runtime, of_process};
 use store::{GetStatus, MessageStore, PropertiesFilter, ReadRequest, ReadResult, StoreError, TagsFilter};
 use tokio::runtime::Handle;
@@ -143,7 +143,7 @@ impl Puller {
     ) {
         match self.check(&header, Arc::clone(&group), reply) {
             Ok(pull) => self.start(pull),
-            Err((BrokerError::SubscriptionOld { .. }, reply)) => {
+            Err((BrokerError::SubscriptionOld { .. } | BrokerError::SubscriptionUnknown { .. }, reply)) => {
                 let there = Arc::clone(self);
                 self.parts
                     .tasks
@@ -154,13 +154,17 @@ impl Puller {
     }
 
     /// The client knows of a newer subscription than its heartbeats have reported. It would be refused until the next heartbeat,
-    /// which may take 30 s, so the broker asks it, once for all of its waiting pulls.
+    /// which may take 30 s, so the broker asks it, once for all of its waiting pulls. A replica that starts first waits for its peers'
+    /// subscriptions.
     async fn ask_and_start(
         self: Arc<Self>,
         header: PullMessageRequestHeader,
         group: Arc<Group>,
         reply: Responder<Pulled>,
     ) {
+        if let Err(error) = self.parts.clients.until_copied().await {
+            return reply.answer(Err(error));
+        }
         let name = &group.config.group_name;
         let client = reply.caller().clone();
         let turn = Arc::clone(self.asking.lock().entry(client.number()).or_default());
@@ -178,8 +182,8 @@ impl Puller {
         }
     }
 
-    /// Whether a pull finds a committed message here, and needs nothing of the leader: a new group, a reset, or after a loss
-    /// its record of how far each connection has read.
+    /// Whether a pull finds a committed message here, and needs nothing of the leader: a new group, a subscription, a reset,
+    /// or after a loss its record of how far each connection has read.
     pub(super) fn has(&self, header: &PullMessageRequestHeader, caller: &Caller) -> bool {
         let (Ok(queue), Ok(offset)) = (u32::try_from(header.queue_id), u64::try_from(header.queue_offset))
         else {
@@ -192,6 +196,8 @@ impl Puller {
             None => offset < store.max_offset(topic, queue) && offset >= store.min_offset(topic, queue),
         };
         is_kept
+            && (header.sys_flag & sys_flag::pull::SUBSCRIPTION != 0
+                || self.parts.clients.read().subscription(&header.consumer_group, topic).is_some())
             && self.parts.groups.find(&header.consumer_group).is_some()
             && self.parts.offsets.waiting_reset(&header.consumer_group, topic, queue).is_none()
             && (self.parts.offsets.restored_at(store).is_none() || self.parts.log.is_leader())

@@ -92,9 +92,11 @@ impl Assignments {
         {
             return Ok(Some(queues));
         }
-        let clients = self.clients.read();
-        let Some(group) = clients.consumer_group(&asked.consumer_group) else { return Ok(None) };
-        let members: Vec<String> = group.client_ids().into_iter().collect();
+        self.clients.until_copied().await?;
+        let members = self.clients.read().member_ids(&asked.consumer_group);
+        if members.is_empty() {
+            return Ok(None);
+        }
         Ok(Some(if mode.mode == POP {
             share(&queues, &members, &asked.client_id, strategy, mode.pop_share_queue_num)
         } else {

@@ -67,6 +67,17 @@ impl OtherReplicas {
         false
     }
 
+    /// Asks one of them; `None` if it does not answer in time.
+    pub(crate) async fn ask_one(
+        &self,
+        address: &str,
+        command: RemotingCommand,
+        within: Duration,
+    ) -> Option<RemotingCommand> {
+        let call = self.client.call(address, self.about_own_clients(command), within);
+        tokio::time::timeout(within, call).await.ok()?.ok()
+    }
+
     fn about_own_clients(&self, mut command: RemotingCommand) -> RemotingCommand {
         command.ext_fields.insert(own_fields::OWN_CLIENTS, "true");
         if let Some(credentials) = &self.credentials {

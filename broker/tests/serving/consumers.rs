@@ -13,7 +13,7 @@ use protocol::header::{
 };
 use protocol::{RemotingCommand, RequestCode};
 
-async fn members(client: &Client, group: &str) -> (i32, Vec<String>) {
+pub async fn members(client: &Client, group: &str) -> (i32, Vec<String>) {
     let header = GetConsumerListByGroupRequestHeader { consumer_group: group.into() };
     let answer = client.ask(RequestCode::GetConsumerListByGroup, &header).await;
     let body = GetConsumerListByGroupResponseBody::decode(&answer.body).unwrap_or_default();

@@ -21,6 +21,7 @@ mod group_version;
 mod grpc;
 mod half_stores;
 mod idle;
+mod known_consumers;
 mod light_queues;
 mod lite_groups;
 mod losses;

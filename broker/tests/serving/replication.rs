@@ -469,6 +469,27 @@ async fn a_master_takes_its_slaves_offset_only_for_the_same_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_begins_at_a_slave_rebalances_and_keeps_its_offsets() {
+    let (_names, names) = Matchmaker::listen();
+    let first = master(&names, "ASYNC_MASTER", &[]).await;
+    send_many(&first, "T", 10).await;
+    let follower = slave(&names).await;
+    caught_up(&first, &follower).await;
+    until("the slave has the topic", || follower.broker.parts().topics.get("T").is_some()).await;
+    let directory = first.stop().await;
+    let (one, two) = (follower.client(), follower.client());
+    assert_eq!(one.commit("New", "T", 0, 7).await, 26, "it has no members yet");
+    one.consume("c1", "New", "T", "*").await;
+    two.consume("c2", "New", "T", "*").await;
+    until("both joins are announced", || one.pushes(RequestCode::NotifyConsumerIdsChanged) == 2).await;
+    assert_eq!(one.commit("New", "T", 0, 7).await, 0);
+    let first = start_in(&directory, &[("namesrvAddr", &names)]).await;
+    until("the master has the offset", || first.broker.parts().offsets.get("New", "T", 0) == Some(7)).await;
+    follower.stop().await;
+    first.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_master_that_returns_on_an_empty_disk_leaves_its_slave_the_tables() {
     let (_names, names) = Matchmaker::listen();
     let port = crate::trio::free_port().to_string();

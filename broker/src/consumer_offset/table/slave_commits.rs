@@ -4,7 +4,9 @@
 //! if the master's offset is above 0 and has not changed: otherwise the group may have been reset, or its topic recreated. An offset
 //! that does not count becomes 0 at a master that has none: without any, the group would begin at the end of the queue.
 
-use protocol::header::UpdateConsumerOffsetRequestHeader;
+use std::collections::BTreeSet;
+
+use protocol::header::{GetSubscriptionGroupConfigRequestHeader, UpdateConsumerOffsetRequestHeader};
 use protocol::{RemotingCommand, RequestCode};
 use store::MessageStore;
 
@@ -92,7 +94,7 @@ impl OffsetTable {
         at_master: impl Fn(&QueueName) -> Option<i64>,
         has_lost_messages: bool,
     ) -> Vec<RemotingCommand> {
-        let mut requests = Vec::new();
+        let (mut requests, mut new_groups) = (Vec::new(), BTreeSet::new());
         self.retain_slave_commits(|name @ (group, topic, queue), commit| {
             let known = at_master(name).unwrap_or(NO_OFFSET);
             let was_deleted = known == NO_OFFSET && commit.base > 0;
@@ -103,6 +105,12 @@ impl OffsetTable {
             commit.offset = Some(counting.unwrap_or(0)).filter(|offset| *offset > known);
             commit.last_consumed = commit.last_consumed.filter(|_| counting.is_some());
             let Some(commit_offset) = commit.offset else { return false };
+            if (commit.base, known) == (NO_OFFSET, NO_OFFSET) && new_groups.insert(group.clone()) {
+                // The group may have begun at this slave. This request creates it at the master, which else refuses its offsets.
+                let header = GetSubscriptionGroupConfigRequestHeader { group: (&**group).into() };
+                requests
+                    .push(RemotingCommand::request_with(RequestCode::GetSubscriptionGroupConfig, &header));
+            }
             let (consumer_group, topic) = ((&**group).into(), (&**topic).into());
             let queue_id = i32::try_from(*queue).unwrap_or(i32::MAX);
             let header = UpdateConsumerOffsetRequestHeader { consumer_group, topic, queue_id, commit_offset };

@@ -1,0 +1,94 @@
+//! A replica that starts knows the consumers before their next heartbeats.
+
+use std::time::Duration;
+
+use protocol::header::PullMessageRequestHeader;
+use protocol::{RemotingCommand, RequestCode};
+use tokio::time::sleep;
+
+use crate::consumers::members;
+use crate::support::{Client, pull_header, until, until_asked};
+use crate::trio::{Trio, host};
+
+/// A consumer's connections to all replicas.
+async fn join(trio: &Trio, id: &str) -> Vec<Client> {
+    let connections = trio.clients();
+    for connection in &connections {
+        connection.consume(id, "G", "T", "*").await;
+    }
+    connections
+}
+
+async fn restart(trio: &mut Trio, number: usize) {
+    trio.stop_one(number).await;
+    trio.start_again(number).await;
+    until_ready(trio, number).await;
+}
+
+async fn until_ready(trio: &Trio, number: usize) {
+    let ready =
+        async || trio.client(number).call(RemotingCommand::request(RequestCode::Ready)).await.code == 0;
+    until_asked("it is ready", ready).await;
+}
+
+/// A group whose replicas know each other's addresses, with one message.
+async fn start() -> Trio {
+    let trio = Trio::start(&[]).await;
+    trio.client(0).send("T", 0, "first", "").await;
+    sleep(Duration::from_secs(5)).await;
+    trio
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_and_subscriptions_outlast_a_rolling_restart_without_heartbeats() {
+    let mut trio = start().await;
+    let _consumers = (join(&trio, "c1").await, join(&trio, "c2").await);
+    let pull = PullMessageRequestHeader { sys_flag: 0, sub_version: 1, ..pull_header("G", "T", 0, 0) };
+    for number in 0..3 {
+        restart(&mut trio, number).await;
+        trio.hand_over_to(number).await;
+        let client = trio.client(number);
+        assert_eq!(members(&client, "G").await.1, ["c1", "c2"]);
+        assert_eq!(client.pull_with(&pull).await.bodies(), ["first"]);
+    }
+    sleep(Duration::from_secs(125)).await;
+    assert_eq!(members(&trio.client(2), "G").await, (1, vec![]), "copies expire like silent members");
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copied_member_returns_without_a_rebalance_and_leaves_at_once() {
+    let mut trio = start().await;
+    let (_one, two) = (join(&trio, "c1").await, join(&trio, "c2").await);
+    restart(&mut trio, 1).await;
+    restart(&mut trio, 0).await;
+    trio.hand_over_to(0).await;
+    let one = trio.client(0);
+    one.consume("c1", "G", "T", "*").await;
+    assert_eq!(members(&one, "G").await.1, ["c1", "c2"]);
+    assert_eq!(one.pushes(RequestCode::NotifyConsumerIdsChanged), 0);
+
+    let before = two[2].pushes(RequestCode::NotifyConsumerIdsChanged);
+    let three = join(&trio, "c3").await;
+    until("a follower notifies c2", || two[2].pushes(RequestCode::NotifyConsumerIdsChanged) > before).await;
+    two[2].connection().await.close();
+    until("it notifies c3", || three[2].pushes(RequestCode::NotifyConsumerIdsChanged) == 2).await;
+    assert_eq!(members(&one, "G").await.1, ["c1", "c3"]);
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(members(&one, "G").await.1, ["c1", "c3"], "the other copy does not bring it back");
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_peer_does_not_keep_a_replica_from_becoming_ready() {
+    let mut trio = start().await;
+    let _consumer = join(&trio, "c1").await;
+    trio.hand_over_to(1).await;
+    trio.stop_one(0).await;
+    [0, 1].into_iter().for_each(|other| trio.memory().cut(host(2), host(other)));
+    trio.start_again(0).await;
+    until_ready(&trio, 0).await;
+    trio.hand_over_to(0).await;
+    assert_eq!(members(&trio.client(0), "G").await.1, ["c1"]);
+    trio.stop().await;
+}
