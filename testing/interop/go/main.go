@@ -39,6 +39,8 @@ var scenarios = map[string]scenario{
 	"go-transactions":    transactions,
 	"go-timer":           timers,
 	"go-sql":             selects,
+	"go-failed-back":     failedSendBack,
+	"go-failed-members":  failedMembers,
 	"go-leader-kill":     leaderKill,
 	"go-rolling-restart": rollingRestart,
 }

@@ -22,6 +22,7 @@ mod proxy;
 mod row;
 mod rows;
 mod rust_client;
+mod safe_failures;
 mod scenarios;
 mod server;
 mod signed;
@@ -57,7 +58,7 @@ struct Options {
     #[arg(long)]
     quick: bool,
     /// Rows that need more than the classic single master: replica, migrate, import, masters, group, tools, acl, suite, proxy,
-    /// grpc, cluster, lite, streams, check, twin (joined by commas).
+    /// grpc, cluster, lite, streams, check, twin, failures (joined by commas).
     #[arg(long, value_delimiter = ',')]
     with: Vec<String>,
     /// Put RocketMQ's own servers, of the client's age, where ours would be.

@@ -7,7 +7,7 @@ use crate::scenarios::{
     SIDE_BY_SIDE, TOGETHER, TOGETHER_ALONE,
 };
 use crate::server::Flavour;
-use crate::{check_migration, cluster, grpc, import, proxy, streams, suite, twin};
+use crate::{check_migration, cluster, grpc, import, proxy, safe_failures, streams, suite, twin};
 
 /// How a broker is ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -230,6 +230,7 @@ pub(crate) fn matrix(quick: bool, with: &[String]) -> Vec<Row> {
         ("streams", streams::rows),
         ("check", check_migration::rows),
         ("twin", twin::rows),
+        ("failures", safe_failures::rows),
     ];
     rows.extend(
         more.iter().filter(|(name, _)| with.iter().any(|mode| mode == name)).flat_map(|(_, rows)| rows()),

@@ -23,6 +23,7 @@ final class Scenarios {
         HandOverScenarios.into(all);
         MoveScenarios.into(all);
         FailoverScenarios.into(all);
+        FailedRequests.into(all);
         SendsDuringKills.into(all);
         MasterScenarios.into(all);
         ToolScenarios.into(all);
