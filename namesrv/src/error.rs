@@ -63,6 +63,17 @@ pub enum Refusal {
     /// The table is full, or a name too long.
     #[error("register broker failed, a limit of this name server is reached")]
     TooMuch,
+    /// A replica that does not lead has an earlier generation. Only the replica knows whether it is copying the later one.
+    #[error(
+        "register broker failed: the group is in generation {known}, and this replica's log has reached generation {claimed}. A \
+         replica that is copying the log registers when it has caught up; for any other, see mqadmin raftStatus"
+    )]
+    EarlierGeneration {
+        /// That of the group.
+        known: u64,
+        /// That of the replica.
+        claimed: u64,
+    },
     /// The broker name belongs to another Raft group, or to a later generation.
     #[error("register broker failed: this name server {objection}. {}", objection.advice(broker_name))]
     Group {
@@ -135,6 +146,7 @@ impl From<&Refusal> for ResponseCode {
             | Refusal::BodyCrc
             | Refusal::SingleTopic
             | Refusal::TooMuch
+            | Refusal::EarlierGeneration { .. }
             | Refusal::Group { .. }
             | Refusal::NotReady
             | Refusal::ListDisabled

@@ -46,6 +46,16 @@ pub(crate) struct Claimant<'a> {
     pub(crate) claim: Claim,
 }
 
+/// What a name server makes of a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The replica belongs to the group that has the name, or the name is free.
+    Belongs,
+    /// It replaces that group or its generation.
+    Replaces,
+    Refused(Objection),
+}
+
 impl KnownGroups {
     /// The group that has a name.
     fn get(&self, table: &RouteTable, name: &str, claim: Claim) -> Option<KnownGroup> {
@@ -73,25 +83,36 @@ impl KnownGroups {
             .collect()
     }
 
-    /// Why a replica may not have its broker name.
-    pub(crate) fn objection(&self, table: &RouteTable, claimant: Claimant<'_>) -> Option<Objection> {
-        let objection = self.get(table, claimant.broker_name, claimant.claim)?.objection(&claimant.claim)?;
-        // A leader's report can overtake its registration.
-        let is_overtaken = matches!(objection, Objection::Behind { committed }
-            if claimant.claim.committed.is_some_and(|own| own.term == committed.term) && leads(table, claimant));
-        (!is_overtaken).then_some(objection)
+    /// Judges a claim. A request is judged once, before it changes the table: afterwards the claimant itself may be listed at an
+    /// address of the group that it replaces.
+    pub(crate) fn judge(&self, table: &RouteTable, claimant: Claimant<'_>) -> Verdict {
+        let claim = claimant.claim;
+        let Some(known) = self.get(table, claimant.broker_name, claim) else { return Verdict::Belongs };
+        match known.objection(&claim) {
+            // A leader's report can overtake its registration.
+            Some(Objection::Behind { committed })
+                if claim.committed.is_some_and(|own| own.term == committed.term)
+                    && leads(table, claimant) =>
+            {
+                Verdict::Belongs
+            }
+            Some(objection) => Verdict::Refused(objection),
+            None if known.is_replaced_by(&claim) => Verdict::Replaces,
+            None => Verdict::Belongs,
+        }
     }
 
-    /// Whether a replica without an objection replaces the known group or its generation.
-    pub(crate) fn is_replaced_by(&self, table: &RouteTable, claimant: Claimant<'_>) -> bool {
-        self.get(table, claimant.broker_name, claimant.claim)
-            .is_some_and(|known| known.is_replaced_by(&claimant.claim))
+    /// Notes that the process at this address belongs to no group. An empty replica does not keep a lost group running.
+    pub(crate) fn note_unclaimed(&mut self, name: &str, address: &str) {
+        if let Some(entry) = self.0.get_mut(name) {
+            entry.replicas.remove(address);
+        }
     }
 
     /// Takes the claim of a replica that is in the table. Returns whether the file has to be written.
-    pub(crate) fn note(&mut self, table: &RouteTable, claimant: Claimant<'_>) -> bool {
+    pub(crate) fn note(&mut self, table: &RouteTable, claimant: Claimant<'_>, verdict: Verdict) -> bool {
         let Claimant { broker_name: name, address, claim } = claimant;
-        if !table.has_id(name, address) || self.objection(table, claimant).is_some() {
+        if !table.has_id(name, address) || matches!(verdict, Verdict::Refused(_)) {
             return false;
         }
         let before = self.get(table, name, claim);
@@ -99,7 +120,7 @@ impl KnownGroups {
             self.0.retain(|_, entry| !entry.is_forgotten);
         }
         let has_room = before.is_some() || self.0.len() < ADDRESSES_MAX;
-        let counts = has_room && (leads(table, claimant) || self.is_replaced_by(table, claimant));
+        let counts = has_room && (leads(table, claimant) || verdict == Verdict::Replaces);
         let mut has_outlived = false;
         if counts {
             let KnownGroup { identity, committed, .. } = before.unwrap_or_default().after(&claim);

@@ -22,7 +22,7 @@ use super::{Answer, Request, success};
 use crate::advertised::Advertised;
 use crate::departures::Departure;
 use crate::error::{Refusal, shown};
-use crate::known_groups::Claimant;
+use crate::known_groups::{Claimant, Verdict};
 use crate::kv_config::ORDER_TOPIC_CONFIG;
 use crate::registration::{Master, Registered, Registration};
 use crate::route_table::{BrokerAddress, MASTER_ID, Queues, RouteTable};
@@ -49,8 +49,9 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>) -> Answer {
     let has_field = |name| request.command.ext_fields.get(name).is_some();
     let is_changes = has_field(own_fields::ONLY_CHANGES);
     let mut table = state.table.write();
-    if let Some(claimant) = claimant
-        && let Some(answer) = judge_group(state, &mut table, request, &new, claimant)
+    let judged = claimant.map(|claimant| (claimant, state.group_file.groups.lock().judge(&table, claimant)));
+    if let Some((claimant, verdict)) = judged
+        && let Some(answer) = enforce(state, &mut table, request, &new, claimant, verdict)
     {
         return answer;
     }
@@ -66,8 +67,11 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>) -> Answer {
     let rival = table.holder(&new.broker_name, new.broker_id).filter(|holder| *holder != broker.address);
     let rival = rival.map(str::to_owned);
     let registered = table.register(new, state.runtime.now());
-    if let Some(claimant) = claimant.filter(|_| matches!(registered, Registered::Accepted { .. })) {
-        note_claim(state, &table, claimant);
+    if matches!(registered, Registered::Accepted { .. }) {
+        match judged {
+            Some((claimant, verdict)) => note_claim(state, &table, claimant, verdict),
+            None => state.group_file.groups.lock().note_unclaimed(&header.broker_name, &header.broker_addr),
+        }
     }
     drop(table);
     let is_kept_out = is_classic && matches!(registered, Registered::Fenced { .. });
@@ -115,45 +119,47 @@ fn claimant<'a>(command: &RemotingCommand, broker_name: &'a str, address: &'a st
     Some(Claimant { broker_name, address, claim })
 }
 
-fn note_claim(state: &State, table: &RouteTable, claimant: Claimant<'_>) {
-    if state.group_file.groups.lock().note(table, claimant) {
+fn note_claim(state: &State, table: &RouteTable, claimant: Claimant<'_>, verdict: Verdict) {
+    if state.group_file.groups.lock().note(table, claimant, verdict) {
         state.group_file.changed.notify_one();
     }
 }
 
 /// The answer to a replica that may not have the id it asks for. A later generation removes the earlier one from the routes.
-fn judge_group(
+fn enforce(
     state: &State,
     table: &mut RouteTable,
     request: &Request<'_>,
     new: &Registration,
     claimant: Claimant<'_>,
+    verdict: Verdict,
 ) -> Option<Answer> {
     let Claimant { broker_name: name, address, claim } = claimant;
-    let (objection, is_replacing) = {
-        let groups = state.group_file.groups.lock();
-        (groups.objection(table, claimant), groups.is_replaced_by(table, claimant))
-    };
-    match objection {
-        None if is_replacing => {
+    match verdict {
+        Verdict::Replaces => {
             tracing::warn!(address, name, "the broker name passes to {}", claim.identity);
             state.after_removal(&table.unregister_name(&new.broker.cluster, name), Departure::Unregistered);
             None
         }
-        None => None,
+        Verdict::Belongs => None,
         // It stays in the routes under its own id, where tools find it.
-        Some(Objection::Behind { .. }) if new.broker_id != MASTER_ID => None,
-        Some(objection @ Objection::Behind { .. }) => {
+        Verdict::Refused(Objection::Behind { .. }) if new.broker_id != MASTER_ID => None,
+        Verdict::Refused(objection @ Objection::Behind { .. }) => {
             tracing::warn!(address, name, "registration as id 0 ignored: this name server {objection}");
             Some(Ok(registered_answer(state, None)))
         }
-        Some(objection) => {
+        Verdict::Refused(objection) => {
             state.group_file.groups.lock().note_refused(claimant);
             if table.has_id(name, address) {
                 state.after_removal(&table.unregister(&new.broker), Departure::Unregistered);
             }
-            let refusal = Refusal::Group { broker_name: shown(name), objection };
             // A new member is refused too, until it has applied the entry with its generation.
+            let refusal = match (objection, claim.committed) {
+                (Objection::Superseded { known, claimed }, None) => {
+                    Refusal::EarlierGeneration { known, claimed }
+                }
+                _ => Refusal::Group { broker_name: shown(name), objection },
+            };
             if claim.committed.is_some() {
                 let (kind, request_name) = (RefusalKind::Registration, RequestCode::RegisterBroker.name());
                 let refused = Refused {
@@ -271,7 +277,8 @@ pub(super) fn query_data_version(state: &State, command: &RemotingCommand) -> An
     if command.ext_fields.contains(own_fields::GROUP_CLAIM) {
         let claimant = claimant(command, &header.broker_name, &header.broker_addr);
         if let Some(claimant) = claimant {
-            note_claim(state, &table, claimant);
+            let verdict = state.group_file.groups.lock().judge(&table, claimant);
+            note_claim(state, &table, claimant, verdict);
         }
         let claim = claimant.map(|claimant| claimant.claim).unwrap_or_default();
         let group = state.group_file.groups.lock().last(&table, &header.broker_name, claim);

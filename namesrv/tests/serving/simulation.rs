@@ -254,3 +254,36 @@ async fn a_restore_that_was_refused_beside_its_group_gets_the_name_through_no_re
     assert_eq!(code(&brokers, restored(6)).await, 0, "the leader has not reported since");
     server.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_is_restored_at_its_addresses_keeps_the_name() {
+    for empty_one_is_first in [false, true] {
+        let (network, runtime) = (MemoryNetwork::new(7), Runtime::simulated(7, 0));
+        let server =
+            NameServer::start(Config::default(), &runtime, &host(&network, 1), Arc::new(MemDisk::new()))
+                .unwrap();
+        let empty = || {
+            registration()
+                .with_ext("brokerAddr", "b:1")
+                .with_ext("brokerId", "2")
+                .with_ext("raftGroup", "true")
+        };
+        let follower = || empty().with_ext("raftGroupClaim", r#"{"identity":{"id":7}}"#);
+        let lost = client(&network, None);
+        assert_eq!([code(&lost, leader("a:1", 7, 0)).await, code(&lost, follower()).await], [0, 0]);
+        tokio::time::sleep(Duration::from_secs(180)).await;
+        assert_eq!(server.broker_count(), 0);
+
+        let brokers = client(&network, None);
+        if empty_one_is_first {
+            assert_eq!(code(&brokers, empty()).await, 0);
+        }
+        let claim = r#"{"identity":{"id":7,"generation":5,"restoredIn":5},"committed":{"term":1,"index":3}}"#;
+        for _ in 0..3 {
+            assert_eq!(code(&brokers, leader("a:1", 7, 5).with_ext("raftGroupClaim", claim)).await, 0);
+        }
+        let copying = brokers.call("10.0.0.1:9876", follower(), Duration::from_secs(3)).await.unwrap();
+        assert!(copying.remark.unwrap().contains("registers when it has caught up"));
+        server.stop().await;
+    }
+}
