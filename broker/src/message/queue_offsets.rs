@@ -38,7 +38,8 @@ fn max(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let header: GetMaxOffsetRequestHeader = request.header()?;
     let queue = queue(queries, request, &header.topic, header.queue_id)?;
     let offset = signed(queries.store.show_max_offset(&header.topic, queue)?);
-    queries.offsets.record_asked(&queries.store, &request.caller, (header.topic.as_str(), queue), offset);
+    let offset =
+        queries.offsets.answer_asked(&queries.store, &request.caller, (header.topic.as_str(), queue), offset);
     Ok(success().with_header(&GetMaxOffsetResponseHeader { offset }))
 }
 
@@ -64,7 +65,8 @@ fn by_time(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let queue = queue(queries, request, &header.topic, header.queue_id)?;
     let offset = queries.store.offset_by_time(&header.topic, queue, header.timestamp, boundary)?;
     let offset = signed(offset.min(queries.store.show_max_offset(&header.topic, queue)?));
-    queries.offsets.record_asked(&queries.store, &request.caller, (header.topic.as_str(), queue), offset);
+    let offset =
+        queries.offsets.answer_asked(&queries.store, &request.caller, (header.topic.as_str(), queue), offset);
     Ok(success().with_header(&SearchOffsetResponseHeader { offset }))
 }
 

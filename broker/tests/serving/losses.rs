@@ -488,3 +488,29 @@ async fn a_consumer_that_has_read_past_a_restored_log_gets_every_new_message() {
     }
     served.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_broadcasting_consumer_that_asks_for_the_end_after_it_was_moved_skips_nothing() {
+    let trio = after_power_cut(&[(HOLD, "1")]).await;
+    let leader = trio.leader().await;
+    send(&trio.client(leader), 10, "new").await;
+    let end = async |client: &Client| {
+        let request = RemotingCommand::request(RequestCode::GetMaxOffset).with_ext("topic", "TopicA");
+        let response = client.call(request.with_ext("queueId", "0")).await;
+        response.ext_fields.get("offset").unwrap().parse::<i64>().unwrap()
+    };
+    for (group, at, has_heartbeat) in
+        [("G", leader, true), ("H", leader, false), ("I", (leader + 1) % 3, true)]
+    {
+        let (client, mut heartbeat) = (trio.client(at), consumer(group, group, "TopicA", "*", 1));
+        heartbeat.consumer_data_set[0].message_model = MessageModel::Broadcasting;
+        if has_heartbeat {
+            client.heartbeat(&heartbeat).await;
+        }
+        assert_eq!(client.pull(group, "TopicA", 0, 8).await.code, 21);
+        assert_eq!(end(&trio.client(at)).await, 13, "another client gets the end");
+        assert_eq!(new_from(&client, group, end(&client).await).await, 10, "{group}");
+        assert_eq!(end(&client).await, 13, "{group} has continued");
+    }
+    trio.stop().await;
+}

@@ -74,6 +74,8 @@ struct Asked {
     offset: Option<i64>,
     /// Whether it has asked for its group's offset in vain. Then it keeps none itself, whether or not a heartbeat has said so.
     lacks_group_offset: bool,
+    /// By group: where its consumer with offsets of its own was told to continue, until it has.
+    moved_to: HashMap<String, i64>,
 }
 
 /// The readers since one loss.
@@ -152,7 +154,23 @@ impl OffsetTable {
         membership: impl FnOnce() -> Membership,
         offset: i64,
     ) -> Result<Provenance, StoreError> {
-        self.judge(store, consumer, membership, offset, false)
+        let Some(restored_at) = self.restored_at(store) else { return Ok(Provenance::Trusted) };
+        let (Consumer { group, topic, queue, caller }, membership) = (consumer, membership());
+        let keeps_offsets = match membership {
+            Membership::Broadcasting(_) => true,
+            Membership::Unknown => self.get(group, topic, queue).is_none(),
+            Membership::Clustering => false,
+        };
+        let provenance = self.judge(store, consumer, || membership, offset, false)?;
+        let mut readers = self.readers(restored_at);
+        if let (Provenance::Lost(to), true) = (&provenance, keeps_offsets) {
+            readers.asked_by(caller, (topic, queue)).moved_to.insert(group.to_owned(), *to);
+        } else if let Some(asked) =
+            readers.asked.get_mut(&(caller.number(), caller.address(), topic.into(), queue))
+        {
+            asked.moved_to.remove(group);
+        }
+        Ok(provenance)
     }
 
     /// Whether a consumer's commit counts. It does not if it may be an offset of the lost log.
@@ -194,17 +212,24 @@ impl OffsetTable {
         Ok(provenance)
     }
 
-    /// Records that a client has asked for an offset of a queue, and has got this one.
-    pub(crate) fn record_asked(
+    /// Records and returns the response to a client that asks for the end of a queue, or for a time, where the queue has `offset`.
+    ///
+    /// A client that was moved back and has not continued gets no later offset than that of the move: a broadcasting consumer of
+    /// Java 4.9 forgets it, and asks where to begin.
+    pub(crate) fn answer_asked(
         &self,
         store: &MessageStore,
         caller: &Caller,
         (topic, queue): (&str, u32),
         offset: i64,
-    ) {
+    ) -> i64 {
         // No epoch begins before offset 0, and a request may name any topic.
-        let Some(restored_at) = self.restored_at(store).filter(|_| offset > 0) else { return };
-        self.readers(restored_at).asked_by(caller, (topic, queue)).offset = Some(offset);
+        let Some(restored_at) = self.restored_at(store).filter(|_| offset > 0) else { return offset };
+        let mut readers = self.readers(restored_at);
+        let asked = readers.asked_by(caller, (topic, queue));
+        let offset = asked.moved_to.values().copied().fold(offset, i64::min);
+        asked.offset = Some(offset);
+        offset
     }
 
     /// Records that a client has asked for its group's offset, or commits no more than it pulls from. Unless it reads the queue already,
