@@ -95,6 +95,9 @@ fn put_store(parts: &BrokerParts, figures: &Figures, out: &mut Table) -> Result<
     put(out, "consumeQueueDiskRatio", figures.consume_queue_disk_ratio);
     put(out, "commitLogMinOffset", figures.commit_log_min);
     put(out, "commitLogMaxOffset", figures.commit_log_max);
+    if let Some(position) = parts.offsets.restored_at(&parts.store) {
+        put(out, "commitLogRestoredOffset", position);
+    }
     let timers = parts.timers.figures();
     put(out, "timerReadBehind", timers.behind_ms / 1_000);
     put(out, "timerOffsetBehind", parts.store.max_offset(topic::TIMER, 0).saturating_sub(timers.read));

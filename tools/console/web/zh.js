@@ -588,6 +588,8 @@ export const RULES = {
   "replica-diverged": "副本状态不一致",
   "replica-incomplete": "副本不完整",
   "replica-needs-operator": "副本需要人工处理",
+  "too-few-voters": "投票副本过少",
+  "own-offsets-after-restore": "恢复后自行保存位点的消费者",
   "replica-not-voting": "副本不参与投票",
   "standby-behind": "备用副本落后",
   "standby-down": "备用副本宕机",

@@ -8,7 +8,7 @@ use protocol::body::TopicConfig;
 use protocol::perm;
 
 use super::{Exam, Group};
-use crate::doctor::finding::Severity::{Error, Warning};
+use crate::doctor::finding::Severity::{Error, Note, Warning};
 use crate::doctor::finding::Subject;
 use crate::doctor::words::{list, several};
 
@@ -20,6 +20,7 @@ const VARIANTS_MAX: usize = 5;
 pub(super) fn check(exam: &mut Exam<'_>) {
     for (name, group) in exam.groups.iter().filter(|(_, group)| !group.consumers.is_empty()) {
         duplicates(exam, name);
+        own_offsets(exam, name);
         inconsistent(exam, name, group);
         unknown_topics(exam, name, group);
         // The consumers of a lite group share lite topics, and need no queues.
@@ -27,6 +28,29 @@ pub(super) fn check(exam: &mut Exam<'_>) {
             too_many(exam, name, group);
         }
         unmatched(exam, name, group);
+    }
+}
+
+/// Names the consumers that a restored broker cannot always move back.
+fn own_offsets(exam: &mut Exam<'_>, name: &str) {
+    let (mut brokers, mut ids) = (BTreeSet::new(), BTreeSet::new());
+    for (broker, tables) in exam.snapshot.served() {
+        if broker.leader().is_some_and(|leader| leader.runtime.contains_key("commitLogRestoredOffset")) {
+            let consumers = tables.consumers.get(name).into_iter().flatten();
+            for consumer in consumers.filter(|consumer| consumer.is_broadcasting || consumer.is_pull) {
+                brokers.insert(&broker.name);
+                ids.insert(&consumer.id);
+            }
+        }
+    }
+    if !ids.is_empty() {
+        let summary = format!(
+            "its consumers keep their own offsets, and can skip messages since the restore of {}",
+            list(brokers.iter())
+        );
+        exam.add(Note, "own-offsets-after-restore", Subject::group(name), summary)
+            .evidence(format!("clients: {}", list(ids.iter())))
+            .advice("if they have offsets from before the restore, restart them without those, from the time of the restore.");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::Config;
+use config::{Config, number_of};
 use diagnostics::Replication;
 use protocol::body::{RaftPeerStatus, RaftStatusBody};
 
@@ -10,7 +10,7 @@ use super::Exam;
 use crate::doctor::finding::Severity::{Error, Note, Warning};
 use crate::doctor::finding::Subject;
 use crate::doctor::snapshot::{Broker, Process};
-use crate::doctor::words::{host, list, quoted, size, span};
+use crate::doctor::words::{host, list, quoted, several, size, span};
 
 /// A replica that lacks so much is behind, if its leader does not say for how long it has been.
 const BEHIND_BYTES: i64 = 16 << 20;
@@ -65,11 +65,32 @@ fn raft_group(exam: &mut Exam<'_>, broker: &Broker) {
             for peer in status.peers.iter().filter(|peer| peer.node != status.node && !peer.is_standby) {
                 follower(exam, broker, (leader, status), peer);
             }
+            too_few_voters(exam, broker, leader, status);
         }
         None => no_quorum(exam, broker),
     }
     for process in &broker.processes {
         process.raft.iter().for_each(|status| own_state(exam, broker, process, status));
+    }
+}
+
+/// A group that survives no failure, and whose leader is configured with more replicas: a restore or a take-over is half done.
+fn too_few_voters(exam: &mut Exam<'_>, broker: &Broker, leader: &Process, status: &RaftStatusBody) {
+    let voters = status.peers.iter().filter(|peer| peer.is_voter).count();
+    let configured = leader.settings.get("dLegerPeers").map_or("", String::as_str);
+    let peers = configured.split(';').filter_map(|peer| peer.trim().split_once('-'));
+    let absent =
+        peers.filter(|(id, _)| status.peers.iter().all(|peer| number_of(&peer.node) != number_of(id)));
+    let absent = Vec::from_iter(absent.map(|(id, address)| format!("{id} ({address})")));
+    if voters < 3 && !absent.is_empty() {
+        let summary = format!("has {}, so it survives the loss of no replica", several(voters, "voter"));
+        exam.add(Warning, "too-few-voters", Subject::broker(&broker.name), summary)
+            .evidence(format!("in dLegerPeers, but not members: {}", list(absent.iter())))
+            .advice(
+                "start these replicas with empty stores, and they join. After a restore, mqbroker restore --rejoin deletes their old \
+                 stores. After a take-over, move those away: they may have messages that the group lacks. Take replicas that are gone \
+                 for good out of dLegerPeers.",
+            );
     }
 }
 
@@ -396,9 +417,13 @@ fn versions(exam: &mut Exam<'_>, broker: &Broker) {
 
 fn settings(exam: &mut Exam<'_>, broker: &Broker, config: &Config) {
     let Some(first) = broker.leader().or_else(|| broker.processes.first()) else { return };
-    // Other releases have other defaults.
-    let alike = || broker.processes.iter().filter(|process| release(process) == release(first));
     for key in first.settings.keys() {
+        // Other releases have other defaults, and a standby prefers a leader at its own site.
+        let is_alike = |process: &&Process| {
+            release(process) == release(first)
+                && !(process.is_standby() && key.starts_with("preferredLeaderId"))
+        };
+        let alike = || broker.processes.iter().filter(is_alike);
         let values: BTreeSet<&String> = alike().filter_map(|process| process.settings.get(key)).collect();
         if values.len() < 2 || (first.raft.is_none() && OWN_OF_SLAVES.contains(&key.as_str())) {
             continue;

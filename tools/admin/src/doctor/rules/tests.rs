@@ -450,3 +450,44 @@ fn a_standby_is_judged_by_its_own_lag_and_needs_neither_a_vote_nor_a_route() {
     };
     assert_eq!(rules(down), [(Warning, "standby-down")]);
 }
+
+#[test]
+fn a_group_with_one_voter_is_a_warning_if_more_are_configured() {
+    let with = |members: usize, peers: &str| {
+        rules(|broker| {
+            status(broker, 0).peers.truncate(members);
+            broker.processes[0].settings.insert("dLegerPeers".to_owned(), peers.to_owned());
+        })
+    };
+    assert_eq!(with(1, "n0-a:2;n1-b:2;n2-c:2"), [(Warning, "too-few-voters")]);
+    assert_eq!([with(1, "n0-a:2"), with(3, "n0-a:2;n1-b:2;n2-c:2;n3-d:2")], [[], []]);
+}
+
+#[test]
+fn only_a_standby_may_prefer_another_leader() {
+    for is_standby in [true, false] {
+        let found = rules(|broker| {
+            status(broker, 2).role = if is_standby { "STANDBY" } else { "FOLLOWER" }.to_owned();
+            for (number, preferred) in ["n0", "n0", "n2"].into_iter().enumerate() {
+                broker.processes[number]
+                    .settings
+                    .insert("preferredLeaderIds".to_owned(), preferred.to_owned());
+            }
+        });
+        assert_eq!(found.contains(&(Warning, "settings-differ")), !is_standby);
+    }
+}
+
+#[test]
+fn consumers_with_their_own_offsets_are_named_after_a_restore() {
+    let with = |is_restored: bool, is_broadcasting: bool| {
+        findings(|broker| {
+            let restored = is_restored.then(|| ("commitLogRestoredOffset".to_owned(), "9".to_owned()));
+            broker.processes[0].runtime.extend(restored);
+            let consumers = broker.tables.as_mut().unwrap().consumers.values_mut().flatten();
+            consumers.for_each(|consumer| consumer.is_broadcasting = is_broadcasting);
+        })
+    };
+    assert_eq!(with(true, true)[0].evidence, ["clients: a, b"]);
+    assert!(with(true, false).is_empty() && with(false, true).is_empty());
+}
