@@ -268,6 +268,7 @@ impl BrokerParts {
         let floor = Arc::new(Floor::new(Arc::clone(&features)));
         let arrivals = Arrivals::new(&long_polling, &features);
         let owner = BrokerOwner {
+            started_with: config.get(),
             config: Arc::clone(&config),
             identity: identity.clone(),
             disk: Arc::clone(&disk),

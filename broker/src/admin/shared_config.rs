@@ -20,7 +20,7 @@ use crate::log::raft::RaftReplica;
 use crate::log::{GroupVersion, Leadership, LogError, change};
 use crate::parts::BrokerParts;
 use crate::request::{OtherReplicas, Request};
-use crate::shared_config::{TABLE, UNSET};
+use crate::shared_config::{TABLE, UNSET, longer_retention};
 use crate::state::Change;
 
 /// How long a replica waits for a leader, and then for another replica's response. Tools give up after 5 s.
@@ -30,9 +30,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Puts the values into force that have changed since the last call. This writes the configuration file.
 fn take_over(parts: &BrokerParts) {
+    let is_restored = parts.log.replica().is_some_and(RaftReplica::is_being_restored);
     parts.shared_config.take_over(|key, value| {
         let Some(value) = value.map(str::to_owned).or_else(|| parts.started_with.value(key)) else { return };
-        let value = value.as_str();
+        // The file must keep a raised retention until the log has it: the broker may be restarted before it leads.
+        let raised = longer_retention(&parts.started_with, key, &value).filter(|_| is_restored);
+        let value = raised.as_deref().unwrap_or(&value);
         match config::apply(parts, &Properties::from_iter([(key, value)])) {
             Ok(mut effect) => {
                 effect.mark_lasting(|_| true);

@@ -6,7 +6,7 @@ use disk::Disk;
 use store::MessageStore;
 
 use super::copied_tables;
-use crate::config::{BrokerRole, Identity, LiveConfig};
+use crate::config::{BrokerRole, Config, Identity, LiveConfig};
 use crate::consumer_group::{GroupChange, GroupTable, system_groups};
 use crate::consumer_offset::OffsetTable;
 use crate::feature::Features;
@@ -19,6 +19,8 @@ use crate::topic::{RegistrationBarrier, SystemTopicNames, TopicChange, TopicTabl
 /// The broker, as its log sees it.
 pub(crate) struct BrokerOwner {
     pub(crate) config: Arc<LiveConfig>,
+    /// The configuration before the settings of the group were applied.
+    pub(crate) started_with: Arc<Config>,
     pub(crate) identity: Identity,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) topics: Arc<TopicTable>,
@@ -121,6 +123,9 @@ impl LogOwner for BrokerOwner {
                 "the store may lack messages that consumers have read; these consumers will be moved back"
             );
             changes.insert(0, OffsetTable::begin_epoch(store));
+        }
+        if matches!(recovery, Recovery::Restore) {
+            changes.extend(self.shared_config.raise_retention(&self.started_with));
         }
         changes
     }

@@ -2,4 +2,4 @@
 
 mod table;
 
-pub(crate) use table::{GroupZone, SharedConfig, TABLE, UNSET};
+pub(crate) use table::{GroupZone, SharedConfig, TABLE, UNSET, longer_retention};

@@ -6,6 +6,7 @@ use diagnostics::Overridden;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
+use crate::config::Config;
 use crate::state::{Change, Effect, StateError, Table, TableId, decode, encode};
 
 pub(crate) const TABLE: TableId = TableId::SharedConfig;
@@ -87,10 +88,26 @@ impl SharedConfig {
         Some(GroupZone { name: values.get(ZONE)?.1.clone(), home: values.get(ZONE_HOME)?.1.clone() })
     }
 
+    /// The change after a restore that gives the group the longer retentions of this configuration.
+    pub(crate) fn raise_retention(&self, own: &Config) -> Option<Change> {
+        let values = self.values.read();
+        let raised =
+            values.keys().filter_map(|key| Some((key, longer_retention(own, key, value_of(&values, key)?)?)));
+        let raised: BTreeMap<&String, String> = raised.collect();
+        (!raised.is_empty()).then(|| Change::new(TABLE, &raised))
+    }
+
     /// Whether every change has been taken over.
     pub(crate) fn is_in_force(&self) -> bool {
         *self.values.read() == *self.taken.read()
     }
+}
+
+/// The configuration's value, if the key is a retention and the shared one is shorter. An operator raises it before restoring an old
+/// backup, whose messages would expire at once.
+pub(crate) fn longer_retention(own: &Config, key: &str, shared: &str) -> Option<String> {
+    let own = own.value(key).filter(|_| matches!(key, "fileReservedTime" | "tieredStoreFileReservedTime"))?;
+    (own.parse::<u64>().ok()? > shared.trim().parse::<u64>().ok()?).then_some(own)
 }
 
 /// The value of a setting, unless it was withdrawn.

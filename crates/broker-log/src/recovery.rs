@@ -11,9 +11,9 @@ pub enum Recovery {
     Slave,
     /// No master has marked the store as its own: it was imported, taken over from RocketMQ, or is new.
     Import,
-    /// The store is a copy, or was a slave's. It may only have been moved, but nothing in it says whether the original went on.
+    /// The store is a copy, was a slave's, or has taken its group over. Nothing in it says whether the original went on.
     Copy,
-    /// An operator has declared that the store replaces a later one: it is a backup, or begins a new group.
+    /// An operator has declared that the store replaces a later one: it is a backup, or a copy that begins a new group.
     Restore,
     /// A majority of a group has lost entries that were not on its disks yet. Its tables have lost the same entries.
     PowerCut {

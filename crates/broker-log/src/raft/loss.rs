@@ -17,6 +17,14 @@ use crate::{BrokerLog, GroupVersion, LogError, Recovery};
 const FOLLOWED_FOR: Duration = Duration::from_secs(5);
 
 impl RaftReplica {
+    /// Whether the group has begun from a copy of a store, and the owner's changes for that are not in force yet.
+    pub fn is_being_restored(&self) -> bool {
+        let identity = self.group_identity();
+        matches!(self.log.loss(), Some(Loss::Restore))
+            && identity.restored_in > 0
+            && identity.restored_in == identity.generation
+    }
+
     /// Proposes the changes for a loss, if there was one, and keeps `held` until they are in force. Returns whether there are any.
     pub(super) fn respond_to_loss(&self, held: impl Clone + Send + 'static) -> bool {
         let Some(loss) = self.log.loss() else { return false };
@@ -26,7 +34,8 @@ impl RaftReplica {
         let changes = match loss {
             Loss::PowerCut if planted(Bug::PowerCutReusesOffsets) => Vec::new(),
             Loss::PowerCut => self.owner.reconcile(&self.store, Recovery::PowerCut { allows_gaps }),
-            Loss::Restore => self.owner.reconcile(&self.store, Recovery::Restore),
+            Loss::Restore if self.is_being_restored() => self.owner.reconcile(&self.store, Recovery::Restore),
+            Loss::Restore => self.owner.reconcile(&self.store, Recovery::Copy),
         };
         let entries = entries(changes);
         let count = entries.len();
