@@ -49,7 +49,7 @@ struct Arguments {
     config_files: Vec<PathBuf>,
     /// Bootstrap a new Raft group from this replica's store, and exit. Use it after the permanent loss of a majority, or
     /// after restoring a backup. Data that only the other replicas had is lost, and they are retired when they return. It is
-    /// refused beside a live majority, or a member with a more recent log.
+    /// refused beside a live majority, or a member with more recent entries that it cannot copy.
     #[arg(long = "beginNewGroup")]
     begin_new_group: bool,
     /// With --beginNewGroup and several configuration files: only the replica with this brokerName.

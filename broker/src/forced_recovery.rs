@@ -1,7 +1,7 @@
 //! `mqbroker --beginNewGroup`: makes the store of a stopped replica the beginning of a new generation of its group (docs/adr/0071).
 //!
 //! Always true: unless it is forced, the command changes no store whose group still serves, has a live majority, a better survivor or a later
-//! generation.
+//! generation. Of several stores, none begins a new group before all have passed their checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::error::BrokerError;
 use crate::legacy_format::LegacyFormat;
 use crate::log::OperationError;
-use crate::log::raft::{Asking, NewGroupParts, Recovered, begin_new_group};
+use crate::log::raft::{Asking, NewGroupParts, Recovered, TakeOver, plan_take_over};
 use crate::name_server::group_report::{known_group, query};
 use crate::store_config::store_config;
 
@@ -28,6 +28,9 @@ use crate::store_config::store_config;
 const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
 /// The id of a leader.
 const MASTER_ID: i64 = 0;
+/// What every restore and take-over says about consumers (docs/adr/0069).
+pub(crate) const OWN_OFFSETS: &str = "Consumers that keep their own offsets (broadcasting and pull consumers) can skip new messages: \
+     stop them now, and start them without those offsets before producers send again.";
 
 /// The options of the command.
 #[derive(Debug, Clone, Copy, Default)]
@@ -77,18 +80,17 @@ pub(crate) fn run(
     if options.force && starts.len() > 1 {
         return Err(RecoveryError::ForceAll);
     }
-    let mut outcome = Err(RecoveryError::UnknownName(only.unwrap_or_default().to_owned()));
+    let (threads, mut planned) = (threads()?, Vec::new());
+    let mut skipped = RecoveryError::UnknownName(only.unwrap_or_default().to_owned());
+    let stop = |error: RecoveryError| {
+        if starts.len() > 1 {
+            say("No store has begun a new group. --brokerName chooses a single one.");
+        }
+        error
+    };
     for start in &starts {
-        match recover_now(start, None, options) {
-            Ok(done) => {
-                describe(start, &done).iter().for_each(|line| say(line));
-                if !options.rescue {
-                    say(
-                        "Start this broker. Move the stores of the other replicas away, and add them: mqadmin addReplica",
-                    );
-                }
-                outcome = Ok(());
-            }
+        match threads.block_on(Box::pin(plan(start, None, options))) {
+            Ok(recovery) => planned.push(recovery),
             Err(
                 healthy @ (RecoveryError::Served { .. }
                 | RecoveryError::Refused { why: TakeOverRefused::LiveMajority { .. }, .. }),
@@ -96,12 +98,41 @@ pub(crate) fn run(
                 if starts.len() > 1 {
                     say(&healthy.to_string());
                 }
-                outcome = outcome.or(Err(healthy));
+                skipped = healthy;
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(stop(error)),
         }
     }
-    outcome
+    if planned.is_empty() {
+        return Err(skipped);
+    }
+    let _entered = threads.enter();
+    let checked: Result<Vec<_>, _> =
+        planned.into_iter().map(|recovery| recovery.check_log(options)).collect();
+    let mut names = Vec::new();
+    for recovery in checked.map_err(stop)? {
+        let start = recovery.start;
+        describe(start, &recovery.begin()?).iter().for_each(|line| say(line));
+        names.push(start.config.identity().broker.to_string());
+    }
+    if !options.rescue {
+        say(OWN_OFFSETS);
+        say(&format!(
+            "Start this broker. Move the stores of the other replicas of {} away, and add them: mqadmin addReplica",
+            names.join(", ")
+        ));
+    }
+    Ok(())
+}
+
+fn threads() -> Result<tokio::runtime::Runtime, BrokerError> {
+    let threads = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    threads.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })
+}
+
+/// Asks the name servers and the members whether a store may begin a new group, outside of any runtime.
+pub(crate) fn ask_now(start: &Start) -> Result<(), RecoveryError> {
+    threads()?.block_on(Box::pin(plan(start, None, RecoveryOptions::default()))).map(drop)
 }
 
 /// Recovers one store, outside of any runtime. A restore passes the store that it owns.
@@ -110,10 +141,7 @@ pub(crate) fn recover_now(
     owned: Option<&OwnedStore>,
     options: RecoveryOptions,
 ) -> Result<Outcome, RecoveryError> {
-    let threads = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let threads =
-        threads.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
-    threads.block_on(Box::pin(recover(start, owned, options)))
+    threads()?.block_on(Box::pin(recover(start, owned, options)))
 }
 
 /// What `mqbroker --beginNewGroup` does for one store, without its output. Returns the new generation.
@@ -126,6 +154,38 @@ async fn recover(
     owned: Option<&OwnedStore>,
     options: RecoveryOptions,
 ) -> Result<Outcome, RecoveryError> {
+    plan(start, owned, options).await?.check_log(options)?.begin()
+}
+
+/// The recovery of one store, between its steps.
+struct Recovery<'a, Store> {
+    start: &'a Start,
+    take_over: TakeOver<Store>,
+    known: Vec<(String, KnownGroup)>,
+}
+
+impl<'a> Recovery<'a, StoreDir> {
+    fn check_log(self, options: RecoveryOptions) -> Result<Recovery<'a, OwnedStore>, RecoveryError> {
+        let Self { start, take_over, known } = self;
+        let name = start.config.identity().broker.to_string();
+        let checked =
+            take_over.check_log(options.salvage.then_some(say as fn(&str))).map_err(BrokerError::from)?;
+        Ok(Recovery { start, take_over: checked.map_err(|why| RecoveryError::Refused { name, why })?, known })
+    }
+}
+
+impl Recovery<'_, OwnedStore> {
+    fn begin(self) -> Result<Outcome, RecoveryError> {
+        Ok(Outcome { recovered: self.take_over.begin().map_err(BrokerError::from)?, known: self.known })
+    }
+}
+
+/// Asks the name servers, locks the store, and asks the members.
+async fn plan<'a>(
+    start: &'a Start,
+    owned: Option<&OwnedStore>,
+    options: RecoveryOptions,
+) -> Result<Recovery<'a, StoreDir>, RecoveryError> {
     let Start { config, disk, runtime, network, .. } = start;
     let name = config.identity().broker.to_string();
     let asking = match options {
@@ -159,9 +219,8 @@ async fn recover(
         legacy_format: &LegacyFormat::new(config),
         known_generation: known.iter().map(|(_, group)| group.identity.generation).max().unwrap_or(0),
     };
-    let begun = begin_new_group(directory, parts, asking, options.salvage.then_some(say as fn(&str))).await;
-    let recovered = begun.map_err(BrokerError::from)?.map_err(|why| RecoveryError::Refused { name, why })?;
-    Ok(Outcome { recovered, known })
+    let planned = plan_take_over(directory, parts, asking).await.map_err(BrokerError::from)?;
+    Ok(Recovery { start, take_over: planned.map_err(|why| RecoveryError::Refused { name, why })?, known })
 }
 
 /// The group that a name server knows under this broker name, and the address of a leader that it lists and that serves.

@@ -21,8 +21,9 @@ use tiered::restore::{Restored, RestoredLight};
 use crate::broker::Start;
 use crate::config::{Config, add_name_servers};
 use crate::error::BrokerError;
+use crate::forced_recovery::OWN_OFFSETS;
 use crate::log::OperationError;
-use crate::restore_backup::{self, Options};
+use crate::restore_backup::{self, Options, PROGRESS_PERIOD};
 use crate::store_config::store_config;
 
 const PURPOSE: Purpose<'_> = Purpose::Restore(Source::Bucket);
@@ -35,8 +36,8 @@ const PURPOSE: Purpose<'_> = Purpose::Restore(Source::Bucket);
 #[derive(Debug, Parser)]
 #[command(name = "mqbroker restore", bin_name = "mqbroker restore", group(ArgGroup::new("source").args(["backup", "rejoin"])))]
 struct Arguments {
-    /// The broker's configuration file. Repeat it to restore several brokers.
-    #[arg(short = 'c', long = "configFile", value_name = "file", required = true)]
+    /// The broker's configuration file. Repeat it to restore several brokers. Without one, --set gives the settings.
+    #[arg(short = 'c', long = "configFile", value_name = "file", required_unless_present = "settings")]
     config_files: Vec<PathBuf>,
     /// Override a setting of the configuration files; can be repeated.
     #[arg(long = "set", value_name = "key=value", value_parser = command::setting)]
@@ -44,6 +45,9 @@ struct Arguments {
     /// Name servers, separated by semicolons; overrides the configuration file and NAMESRV_ADDR.
     #[arg(short = 'n', long = "namesrvAddr", value_name = "addresses")]
     namesrv_addr: Option<String>,
+    /// Name servers for a broker that gets none from -n, its configuration file or NAMESRV_ADDR.
+    #[arg(long = "defaultNamesrvAddr", value_name = "addresses")]
+    default_namesrv_addr: Option<String>,
     /// Restore what `mqadmin backup -d` wrote into this directory. A replica begins a new group.
     #[arg(long, value_name = "directory")]
     backup: Option<PathBuf>,
@@ -122,13 +126,13 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn restore(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
-    if arguments.backup.is_none() && !arguments.rejoin {
-        return Ok(restore_all(arguments)?);
-    }
-    let start = |file: &PathBuf| {
-        load(file, arguments).map(|config| Start { config_file: Some(file.clone()), ..Start::new(config) })
+    let starts: Vec<Start> = match &arguments.config_files[..] {
+        [] => vec![load(None, arguments)?],
+        files => files.iter().map(|file| load(Some(file.as_path()), arguments)).collect::<Result<_, _>>()?,
     };
-    let starts: Vec<Start> = arguments.config_files.iter().map(start).collect::<Result<_, _>>()?;
+    if arguments.backup.is_none() && !arguments.rejoin {
+        return Ok(restore_all(starts)?);
+    }
     let Arguments { ref backup, ref deleted_logs, replace, salvage, dry_run, .. } = *arguments;
     Ok(restore_backup::run(
         &starts,
@@ -136,24 +140,31 @@ fn restore(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
     )?)
 }
 
-fn restore_all(arguments: &Arguments) -> Result<(), RestoreError> {
+fn restore_all(starts: Vec<Start>) -> Result<(), RestoreError> {
     let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let threads =
         threads.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
     threads.block_on(async {
         // Every refusal comes before the first write, so that the same command can be repeated.
         let mut all: Vec<(Start, String, StoreDir, Restored)> = Vec::new();
-        for file in &arguments.config_files {
-            let start = Start::new(load(file, arguments)?);
+        for start in starts {
+            let file = start.config_file.clone().unwrap_or_else(|| "the configuration".into());
             let settings = start.config.bucket_settings();
-            let settings = settings.ok_or_else(|| RestoreError::NotTiered { file: file.clone() })?;
+            let settings = settings.ok_or(RestoreError::NotTiered { file })?;
             let bucket =
                 bucket::open(&settings, Arc::clone(&start.disk)).map_err(tiered::TieredError::from)?;
             let location = bucket.location().to_owned();
             if all.iter().any(|(_, other, ..)| *other == location) {
                 return Err(RestoreError::Twice { location });
             }
-            let (directory, restored) = read(&start, &bucket).await?;
+            let mut say_at = start.runtime.now();
+            let progress = |done: u64, total: u64| {
+                if done == total || start.runtime.now() >= say_at {
+                    say(&format!("{location}: read {done} of {total} objects"));
+                    say_at = start.runtime.now() + PROGRESS_PERIOD;
+                }
+            };
+            let (directory, restored) = read(&start, &bucket, progress).await?;
             all.push((start, location, directory, restored));
         }
         for (start, location, directory, restored) in all {
@@ -165,25 +176,32 @@ fn restore_all(arguments: &Arguments) -> Result<(), RestoreError> {
 }
 
 /// The configuration as `mqbroker` reads it.
-fn load(file: &Path, arguments: &Arguments) -> Result<Config, BrokerError> {
-    let mut properties = daemon::config::read_file(file)?;
+fn load(file: Option<&Path>, arguments: &Arguments) -> Result<Start, BrokerError> {
+    let mut properties = file.map(daemon::config::read_file).transpose()?.unwrap_or_default();
     arguments.settings.iter().for_each(|(key, value)| properties.insert(key, value));
     add_name_servers(&mut properties, arguments.namesrv_addr.as_deref());
+    if let (None, Some(addresses)) = (properties.get("namesrvAddr"), &arguments.default_namesrv_addr) {
+        properties.insert("namesrvAddr", addresses);
+    }
     daemon::tls::complete(&mut properties)?;
     import::use_imported_store(&disk::RealDisk, &mut properties)?;
-    Ok(Config::parse(&properties)?.0)
+    Ok(Start { config_file: file.map(Path::to_owned), ..Start::new(Config::parse(&properties)?.0) })
 }
 
 /// Writes the store of this broker from a bucket, as `mqbroker restore` does, and returns the report for the operator. It blocks on
 /// the disk.
 pub async fn restore_store(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<String, RestoreError> {
-    let (directory, restored) = read(start, bucket).await?;
+    let (directory, restored) = read(start, bucket, |_, _| {}).await?;
     write(start, directory, &restored)?;
     Ok(report(&start.config, bucket.location(), &restored))
 }
 
 /// Locks the store, reads the bucket, and checks that its content fits this broker.
-async fn read(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<(StoreDir, Restored), RestoreError> {
+async fn read(
+    start: &Start,
+    bucket: &Arc<dyn Bucket>,
+    progress: impl FnMut(u64, u64),
+) -> Result<(StoreDir, Restored), RestoreError> {
     let Start { config, disk, .. } = start;
     if config.is_slave() {
         return Err(RestoreError::Slave);
@@ -191,7 +209,7 @@ async fn read(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<(StoreDir, Rest
     // With light queues enabled, the checkpoint says that the log has no message which they lack.
     let directory = StoreDir::lock(disk, StoreConfig { light_enabled: true, ..store_config(config) })?;
     decide(directory.facts(), PURPOSE)?;
-    let restored = tiered::restore::read(bucket).await?;
+    let restored = tiered::restore::read_with_progress(bucket, progress).await?;
     let location = bucket.location().to_owned();
     let (found, configured) = (restored.segment_bytes, config.store.commit_log_segment.0);
     if found != configured {
@@ -277,6 +295,7 @@ WARNING: NOT RESTORED, because the object store does not have them:
   - users and permissions
   - topics, groups and offsets that changed after the last manifest; consumers get some messages again
   - settings that mqadmin updateBrokerConfig changed and this configuration file lacks
+{OWN_OFFSETS}
 {next}. It only reads the object store, so a rehearsal changes nothing there.
 To go on for good, make sure that the lost broker never runs again, and run mqadmin takeOverTiered. Messages then expire after \
 tieredStoreFileReservedTime={hours} (hours), unless their topic has its own reserve.time.",

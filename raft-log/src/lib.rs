@@ -67,4 +67,4 @@ pub use storage::manifest::LogLabel;
 pub use storage::pieces::IsRecord;
 pub use storage::snapshots::SystemState;
 pub use storage::stamper::Stamper;
-pub use survey::survey;
+pub use survey::{missing_entries, survey};

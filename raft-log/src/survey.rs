@@ -1,9 +1,10 @@
-//! Asks the members of a stopped log whether it may take their group over.
+//! Asks the members of a stopped log whether it may take their group over, and for the entries that it lacks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use disk::{Disk, Segments};
 use futures_util::future::{BoxFuture, join_all};
 use raft_rules::{LogEnd, Survey, Survivor};
@@ -13,12 +14,15 @@ use crate::error::LogError;
 use crate::membership::group_file::GroupFile;
 use crate::membership::new_group::is_copy;
 use crate::net::handshake::{CallError, Caller, Channel, Refusal};
-use crate::repair::peer_log::fetch;
+use crate::repair::peer_log::{Lack, PeerLog, fetch};
 use crate::repair::stopped_log::StoppedLog;
+use crate::storage::entry_header::EntryKind;
 use crate::storage::members::Member;
 
 /// How long a member may take to answer. One that is only slow must not count as dead.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most bytes of missing entries, which are held in memory until every store of a take-over has been checked.
+const MISSING_BYTES_MAX: u64 = 256 << 20;
 
 /// Greets the members that the log names, and the configured peers. The log may be damaged, and does not change.
 /// `known_generation` is the latest that the name servers know.
@@ -48,14 +52,7 @@ pub fn survey<'a>(
             superseded_by: file.superseded_by(),
             outdated_by: Some(known_generation).filter(|known| file.identity().is_retired_by(*known)),
         };
-        let caller = Caller {
-            network: config.network.clone(),
-            group: config.group.clone(),
-            node: config.node,
-            store: log.manifest.store,
-            segment_bytes: segments.segment_bytes(),
-            addresses: Arc::new(config.peer_addresses.clone()),
-        };
+        let caller = caller(config, &log);
         let is_copy = is_copy(&members, config, is_backup);
         let mut others = members.nodes;
         others.retain(|node, member| {
@@ -104,6 +101,57 @@ pub fn survey<'a>(
         }
         Ok(survey)
     })
+}
+
+/// Fetches the entries by which the log of a survivor, whose last index is `last`, continues this one. The log does not change.
+///
+/// `None` if the logs have diverged or the entries are too many. Also if they change the members, or the survivor has got more
+/// meanwhile: the survey may then have missed a live majority.
+pub fn missing_entries<'a>(
+    config: &'a RaftLogConfig,
+    disk: &'a Arc<dyn Disk>,
+    segments: &'a Arc<Segments>,
+    node: u64,
+    last: u64,
+) -> BoxFuture<'a, Result<Option<Vec<Bytes>>, LogError>> {
+    Box::pin(async move {
+        let Some(mut log) = StoppedLog::examine(config, disk, segments)? else { return Ok(None) };
+        if log.damage()?.is_some() {
+            return Ok(None);
+        }
+        let Some(member) = log.members(log.found.end)?.nodes.remove(&node) else { return Ok(None) };
+        let (caller, mut peer) = (caller(config, &log), PeerLog::new(node, member, None));
+        let (mut here, mut entries) = (log.found.here(), Vec::new());
+        while here.position - log.found.end <= MISSING_BYTES_MAX {
+            let piece = match peer.piece(&caller, &log.pieces, here).await {
+                Ok((piece, _)) => piece,
+                Err(Lack::Never { .. })
+                    if !entries.is_empty() && here.last.is_some_and(|id| id.index == last) =>
+                {
+                    return Ok(Some(entries));
+                }
+                Err(_) => break,
+            };
+            here = piece.next;
+            match piece.header {
+                Some(header) if header.kind == EntryKind::Membership || header.id.index > last => break,
+                Some(_) => entries.push(piece.bytes),
+                None => {}
+            }
+        }
+        Ok(None)
+    })
+}
+
+fn caller(config: &RaftLogConfig, log: &StoppedLog<'_>) -> Caller {
+    Caller {
+        network: config.network.clone(),
+        group: config.group.clone(),
+        node: config.node,
+        store: log.manifest.store,
+        segment_bytes: log.pieces.segments.segment_bytes(),
+        addresses: Arc::new(config.peer_addresses.clone()),
+    }
 }
 
 /// Whether the member can supply this position of the log.

@@ -12,7 +12,7 @@ use super::LegacyFormat;
 use super::unpack::unpack;
 use crate::config::Config;
 use crate::log::OperationError;
-use crate::log::raft::{Asking, NewGroupParts, begin_new_group};
+use crate::log::raft::{Asking, NewGroupParts, plan_take_over};
 use crate::store_config::store_config;
 
 const ROOT: &str = "/store";
@@ -60,7 +60,8 @@ fn begin(disk: &MemDisk) -> Result<Begun, OperationError> {
     };
     let threads = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let directory = StoreDir::lock(&of_group, store_config(&config))?;
-    let entries = threads.block_on(begin_new_group(directory, parts, Asking::First, None))?.unwrap().entries;
+    let planned = threads.block_on(plan_take_over(directory, parts, Asking::First))?.unwrap();
+    let entries = planned.check_log(None)?.unwrap().begin()?.entries;
     let tables = read_whole(disk, &Path::new(ROOT).join("raftState")).unwrap().unwrap();
     let log = log_until(disk, old_end(&tables));
     Ok(Begun { entries, tables, log })

@@ -23,7 +23,7 @@ pub(super) const LOG: &str = "commitlog";
 const DAMAGED: &str = "damaged";
 const BUFFER_BYTES: usize = 1 << 20;
 /// The time between two lines of progress.
-const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
 
 /// The content of `backup.json`.
 #[derive(Deserialize)]

@@ -47,6 +47,11 @@ pub(crate) enum BackupError {
          dLegerPeers in a rehearsal, and repeat the command"
     )]
     OthersRun { name: String },
+    #[error(
+        "replica {member} of {name} still runs, and nothing was changed: stop all replicas and standbys, or correct dLegerPeers in a \
+         rehearsal"
+    )]
+    MemberRuns { name: String, member: String },
     #[error("{} has room for {available} bytes, and the backup needs {needed}: free some space", path.display())]
     NoRoom { path: PathBuf, available: u64, needed: u64 },
     #[error(

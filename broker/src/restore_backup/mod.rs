@@ -9,16 +9,20 @@ mod peers;
 mod target;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use daemon::command::say;
-use store_dir::{OwnedStore, Purpose, Source, StoreDir, decide, mark};
+use raft_rules::TakeOverRefused;
+use store_dir::{Overlay, OwnedStore, Purpose, Source, StoreDir, decide, mark};
 
-use self::backup::Backup;
+pub(crate) use self::backup::PROGRESS_PERIOD;
+use self::backup::{Backup, LOG};
 use self::error::BackupError;
 use self::peers::Peers;
 use self::target::Target;
 use crate::broker::Start;
-use crate::forced_recovery::{RecoveryError, RecoveryOptions, describe, recover_now};
+use crate::forced_recovery::{OWN_OFFSETS, RecoveryError, RecoveryOptions, ask_now, describe, recover_now};
 use crate::store_config::store_config;
 
 /// What the command line asks for.
@@ -49,11 +53,15 @@ pub(crate) fn run(starts: &[Start], options: Options<'_>) -> Result<(), BackupEr
     let (all, stores): (Vec<Restore<'_>>, Vec<StoreDir>) =
         starts.iter().map(|start| plan(start, options)).collect::<Result<_, _>>()?;
     check_paths(&all)?;
+    if options.backup.is_some() {
+        say(OWN_OFFSETS);
+    }
     for Restore { name, backup, .. } in &all {
         if let Some(backup) = backup {
             backup.verify(&format!("{name}: checking the backup"))?;
         }
     }
+    all.iter().try_for_each(Restore::ask_members)?;
     if options.dry_run {
         say("All checks have passed. Nothing was changed.");
         return Ok(());
@@ -115,10 +123,22 @@ fn plan<'a>(start: &'a Start, options: Options<'_>) -> Result<(Restore<'a>, Stor
     }
     let then = if config.raft.enabled { ", and begin a new Raft group" } else { "" };
     say(&format!("  {name}: copy {}, made at {}, to {root}{then}", backup.directory.display(), backup.began));
+    let unless = if config.raft.enabled {
+        ", unless updateBrokerConfig had set a longer time before the backup"
+    } else {
+        ""
+    };
     say(&format!(
-        "  {name}: after the start, messages older than fileReservedTime={} hours expire",
+        "  {name}: after the start, messages older than fileReservedTime={} hours expire{unless}",
         config.value("fileReservedTime").unwrap_or_default()
     ));
+    if ["authenticationEnabled", "aclEnable"].iter().any(|key| config.value(key).as_deref() == Some("true")) {
+        say(&format!(
+            "  {name}: WARNING: users, passwords and permissions return to those of the backup, so replaced passwords work again, and \
+             newer ones do not. After the start, sign as an administrator of that time, and repeat the changes with mqadmin updateUser \
+             and deleteUser, first for the brokers' own user"
+        ));
+    }
     if config.tiered.is_on() {
         say(&format!(
             "  {name}: in the place of the original it resumes uploading; elsewhere it only reads until mqadmin takeOverTiered"
@@ -144,6 +164,26 @@ fn check_paths(all: &[Restore<'_>]) -> Result<(), BackupError> {
 }
 
 impl Restore<'_> {
+    /// Asks the members of a replica's backup, as its new group will. No name server lists a standby, or a replica that it refuses.
+    fn ask_members(&self) -> Result<(), BackupError> {
+        let of_replica = self.backup.as_ref().filter(|backup| backup.directory.join(mark::RAFT).exists());
+        let Some(Backup { directory, .. }) = of_replica.filter(|_| self.start.config.raft.enabled) else {
+            return Ok(());
+        };
+        let mut start = self.start.clone();
+        start.disk = Arc::new(Overlay::new(&self.start.disk, UNIX_EPOCH));
+        start.config.store.root_dir = directory.display().to_string();
+        start.config.store.commit_log_dir = directory.join(LOG).display().to_string();
+        let member = match ask_now(&start) {
+            Err(RecoveryError::Refused { why: TakeOverRefused::BackupBesideMember { node }, .. }) => {
+                format!("n{node}")
+            }
+            Err(RecoveryError::Served { address, .. }) => address,
+            asked => return Ok(asked?),
+        };
+        Err(BackupError::MemberRuns { name: self.name.clone(), member })
+    }
+
     fn write(&self, owned: &OwnedStore, options: Options<'_>) -> Result<(), BackupError> {
         let Self { start, name, target, backup, .. } = self;
         say(&format!("{name}: emptying {}", target.directories()));

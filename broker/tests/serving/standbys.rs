@@ -247,3 +247,26 @@ async fn a_group_that_may_go_back_to_an_earlier_release_takes_no_standby() {
     assert!(update(&trio, follower, None, true).await.is_err_and(|said| said.contains("finalizeUpgrade")));
     trio.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_that_takes_over_first_copies_what_only_another_one_has() {
+    let mut trio = with_standbys(2).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    trio.stop_one(3).await;
+    // They reach into the next segment.
+    for _ in 0..6 {
+        trio.client(0).send("TopicA", 1, &"x".repeat(1 << 20), "").await;
+    }
+    trio.client(0).send("TopicA", 0, "last", "").await;
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    for number in [2, 1, 0] {
+        trio.stop_one(number).await;
+    }
+    let start = trio.start_of(3, &trio.properties(3)).await;
+    force_recovery(&start, RecoveryOptions::default()).await.expect("it takes over");
+    trio.start_again(3).await;
+    until_asked("it serves", async || is_ready(&trio, 3).await).await;
+    assert_eq!(trio.client(3).pull_found("G", "TopicA", 0, 0).await.bodies(), ["first", "last"]);
+    assert_eq!(trio.client(3).send("TopicA", 1, "new", "").await.offset, 6);
+    trio.stop().await;
+}

@@ -260,3 +260,46 @@ fn of_two_processes_that_find_no_lock_file_the_second_sees_what_the_first_has_do
     drop(next_step);
     assert!(after.own(Purpose::Serve(&Mode::Master)).unwrap_err().to_string().contains("has not finished"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_store_of_a_take_over_changes_if_a_later_one_is_refused() {
+    let site = Site::new().await;
+    let file = |store: &str| {
+        let mut file = properties(&site.home, &site.modes()[2]);
+        file.insert("storePathRootDir", site.path(store).to_str().unwrap());
+        file
+    };
+    let first = site.path("first.conf");
+    fs::write(&first, file("replica").to_text()).unwrap();
+    let mut second = file("nothing");
+    second.insert("brokerName", "broker-b");
+    let before = files(&site.path("replica"));
+    assert!(!site.mqbroker("--beginNewGroup -c", &first, &second).await);
+    assert!(files(&site.path("replica")) == before);
+    assert!(site.mqbroker("--beginNewGroup --brokerName broker-a -c", &first, &second).await);
+    assert!(files(&site.path("replica")) != before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_replaces_nothing_beside_a_member_that_no_name_server_lists() {
+    let mut trio = Trio::unstarted_here(&[("mappedFileSizeCommitLog", "5246976")]).started().await;
+    trio.hand_over_to(2).await;
+    trio.stop_one(2).await;
+    let (root, backup) = (trio.root(2), TempDir::new().unwrap());
+    let text = r#"{"brokerName":"broker-a","dLegerSelfId":"n2","began":"","commitLogMinOffset":0,"commitLogMaxOffset":0}"#;
+    fs::write(backup.path().join("backup.json"), text).unwrap();
+    let copy = r#"cp -a "$0"/raft* "$0"/commitlog . && touch raft/backup && sha256sum $(find * -type f) > SHA256SUMS"#;
+    let copied = std::process::Command::new("sh").args(["-c", copy]).arg(&root).current_dir(&backup).status();
+    assert!(copied.unwrap().success());
+    let mut words = Vec::from(["mqbroker", "restore", "--replace", "--backup"].map(OsString::from));
+    words.push(backup.path().into());
+    words
+        .extend(trio.properties(2).iter().map(|(key, value)| OsString::from(format!("--set={key}={value}"))));
+    let restore = |words: Vec<OsString>| tokio::task::spawn_blocking(|| run_command(words));
+    let before = (files(&root), files(backup.path()));
+    assert_ne!(restore(words.clone()).await.unwrap(), ExitCode::SUCCESS);
+    assert!((files(&root), files(backup.path())) == before);
+    trio.stop_one(1).await;
+    trio.stop_one(0).await;
+    assert_eq!(restore(words).await.unwrap(), ExitCode::SUCCESS);
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bucket::Bucket;
+use futures_util::future::join_all;
 use store::LightQueue;
 
 use crate::catalog::Object;
@@ -15,6 +16,8 @@ use crate::objects::Objects;
 
 /// The file of the catalog, under `config/`.
 pub const CATALOG_FILE: &str = "tiered.json";
+/// How many objects are read at a time. Each takes a few small requests, so round trips decide how long a restore takes.
+const READ_TOGETHER: usize = 16;
 
 /// The state of a broker at the end of its last uploaded segment.
 #[derive(Debug, Default)]
@@ -65,38 +68,74 @@ impl RestoredLight {
 impl Restored {
     /// Adds the light queues of these objects, and notes those that are lost.
     pub async fn add_objects(&mut self, objects: &Objects, list: &ObjectList) -> Result<(), TieredError> {
-        for part in list.parts(0..u64::MAX) {
-            self.add_some(objects, &objects.of_part(&part).await?).await?;
-        }
-        Ok(())
+        self.add_with_progress(objects, list, |_, _| {}).await
     }
 
-    async fn add_some(&mut self, objects: &Objects, chosen: &[Object]) -> Result<(), TieredError> {
-        for object in chosen {
-            let mut note_light = |key: &[u8], value: &[u8]| {
-                let Row { first, end, first_position: begins_at, last_position, last_ms, .. } =
-                    Row::decode(value);
-                let new = RestoredLight { first, end, begins_at, last_position, last_time_ms: last_ms };
-                let known = self.light.entry(name_of(key).0.to_owned()).or_insert(new);
-                // Offsets that begin again are those of the next queue of that name.
-                *known = if known.end <= first {
-                    RestoredLight { first: known.first, begins_at: known.begins_at, ..new }
-                } else {
-                    new
-                };
-            };
-            match objects.each_entry(object, Section::LightQueues, &mut note_light).await {
-                Ok(()) => self.last_stored_ms = self.last_stored_ms.max(object.last_ms),
-                Err(error) if error.is_missing() => self.lost.push(object.key()),
-                Err(error) => return Err(error),
+    async fn add_with_progress(
+        &mut self,
+        objects: &Objects,
+        list: &ObjectList,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<(), TieredError> {
+        let (mut done, total) = (0, list.count());
+        for part in list.parts(0..u64::MAX) {
+            let listed = objects.of_part(&part).await?;
+            for together in listed.chunks(READ_TOGETHER) {
+                let reads = Vec::from_iter(together.iter().map(|object| light_queues(objects, object)));
+                let read = join_all(reads).await;
+                for (object, queues) in together.iter().zip(read) {
+                    match queues {
+                        Ok(queues) => self.add(object, queues),
+                        Err(error) if error.is_missing() => self.lost.push(object.key()),
+                        Err(error) => return Err(error),
+                    }
+                }
+                done += together.len() as u64;
+                progress(done, total);
             }
         }
         Ok(())
     }
+
+    /// Adds the next object of the log.
+    fn add(&mut self, object: &Object, queues: Vec<(String, RestoredLight)>) {
+        self.last_stored_ms = self.last_stored_ms.max(object.last_ms);
+        for (name, new) in queues {
+            let known = self.light.entry(name).or_insert(new);
+            // Offsets that begin again are those of the next queue of that name.
+            *known = if known.end <= new.first {
+                RestoredLight { first: known.first, begins_at: known.begins_at, ..new }
+            } else {
+                new
+            };
+        }
+    }
+}
+
+async fn light_queues(
+    objects: &Objects,
+    object: &Object,
+) -> Result<Vec<(String, RestoredLight)>, TieredError> {
+    let mut queues = Vec::new();
+    let mut note = |key: &[u8], value: &[u8]| {
+        let Row { first, end, first_position: begins_at, last_position, last_ms, .. } = Row::decode(value);
+        let queue = RestoredLight { first, end, begins_at, last_position, last_time_ms: last_ms };
+        queues.push((name_of(key).0.to_owned(), queue));
+    };
+    objects.each_entry(object, Section::LightQueues, &mut note).await?;
+    Ok(queues)
 }
 
 /// Reads the newest manifest, and the light queues of all of its objects.
 pub async fn read(bucket: &Arc<dyn Bucket>) -> Result<Restored, TieredError> {
+    read_with_progress(bucket, |_, _| {}).await
+}
+
+/// The same. `progress` gets the number of objects that have been read, and that of all.
+pub async fn read_with_progress(
+    bucket: &Arc<dyn Bucket>,
+    progress: impl FnMut(u64, u64),
+) -> Result<Restored, TieredError> {
     let objects = Objects::new(Arc::clone(bucket), None);
     let newest = ManifestName::list(&objects).await?.pop();
     let newest = newest.ok_or_else(|| TieredError::NoManifest { location: objects.location().to_owned() })?;
@@ -108,7 +147,7 @@ pub async fn read(bucket: &Arc<dyn Bucket>) -> Result<Restored, TieredError> {
         let ends = starts.iter().map(|(queue_id, start)| (*queue_id, start.end.cast_signed()));
         restored.queue_ends.insert(topic.clone(), ends.collect());
     }
-    restored.add_objects(&objects, &catalog.objects).await?;
+    restored.add_with_progress(&objects, &catalog.objects, progress).await?;
     // The lost broker may still run.
     catalog.identity = 0;
     Arc::make_mut(&mut catalog.objects.tail).retain(|object| !restored.lost.contains(&object.key()));

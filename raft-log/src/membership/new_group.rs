@@ -20,7 +20,7 @@ use crate::membership::vote_eligibility::{Past, VoteEligibility};
 use crate::status::Loss;
 use crate::storage::batch::Batch;
 use crate::storage::entry::{Content, NewEntry};
-use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryId, EntryKind};
+use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind};
 use crate::storage::log::{Log, Opening};
 use crate::storage::members::{Member, Members};
 use crate::storage::slot_file::SlotFile;
@@ -45,7 +45,7 @@ const TERMS_SKIPPED: u64 = 10_000;
 
 /// What the owner knows about a store that begins a new group.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct NewGroup {
+pub struct NewGroup<'a> {
     /// Whether the store is a backup.
     pub is_backup: bool,
     /// Whether the operator wants the name also from a group that runs.
@@ -54,6 +54,8 @@ pub struct NewGroup {
     pub is_rescue: bool,
     /// The latest generation that the name servers know.
     pub known_generation: u64,
+    /// The entries of a survivor that continue the log.
+    pub missing: &'a [Bytes],
 }
 
 /// A group that has begun.
@@ -73,7 +75,7 @@ pub fn begin_new_group(
     config: &RaftLogConfig,
     disk: &Arc<dyn Disk>,
     segments: &Arc<Segments>,
-    new: NewGroup,
+    new: NewGroup<'_>,
 ) -> Result<Begun, LogError> {
     if !disk.exists(&config.directory) {
         return Err(LogError::NoGroup);
@@ -88,6 +90,12 @@ pub fn begin_new_group(
         flush_interval: config.flush_interval,
         on_flushed: Box::new(|_| {}),
     })?;
+    for bytes in new.missing {
+        let entry = NewEntry { id: EntryHeader::check(bytes)?.id, content: Content::Stored(bytes.clone()) };
+        log.append([entry], &mut NoRecords, |_| {})?;
+    }
+    // Once the store has another identity, the survivor supplies nothing again.
+    log.flush()?;
     let last = log.last().ok_or(LogError::NoGroup)?;
     let last_records = last_records(&log, last.index)?;
     let old_members = match log.members_at(u64::MAX)?.and_then(|entry| entry.members) {
@@ -125,7 +133,7 @@ pub fn begin_new_group(
 }
 
 /// Begins the next generation, and notes the members that it supersedes.
-fn take_over(kept: &mut Kept, members: Members, config: &RaftLogConfig, new: NewGroup, is_copy: bool) {
+fn take_over(kept: &mut Kept, members: Members, config: &RaftLogConfig, new: NewGroup<'_>, is_copy: bool) {
     let seconds = config.runtime.unix_ms().unsigned_abs() / 1000;
     kept.identity = kept.identity.taken_over(new.known_generation, seconds, config.runtime.random());
     // A store that retires the old members must also get their name at once, or no group would serve.

@@ -59,7 +59,7 @@ pub(crate) use keys::replica_of;
 pub use leader_state::{Inside, TransferGuard};
 pub use legacy_format::{LegacyCommand, LegacyState};
 pub use log_start::LogStart;
-pub use new_group::{Asking, NewGroupParts, Recovered, begin_new_group};
+pub use new_group::{Asking, NewGroupParts, Recovered, TakeOver, plan_take_over};
 pub use replica::RaftReplica;
 pub use replica_addresses::ReplicaAddresses;
 pub use snapshot::QueueEnds;

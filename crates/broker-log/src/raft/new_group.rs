@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use config::Config;
 use disk::Disk;
 use net::Network;
@@ -10,7 +11,7 @@ use raft_log::NewGroup;
 use raft_rules::{GroupIdentity, TakeOverRefused};
 use runtime::Runtime;
 use store::Record;
-use store_dir::{Facts, Origin, Purpose, StoreDir, decide, mark};
+use store_dir::{Facts, Origin, OwnedStore, Purpose, StoreDir, decide, mark};
 
 use super::keys::replica_of;
 use super::legacy_format::{LegacyState, bring_up_to_date};
@@ -57,14 +58,32 @@ pub struct Recovered {
     pub last_message_ms: Option<i64>,
 }
 
-/// Asks the other members, and prepares the store unless that would do harm. With `lost`, a damaged log is salvaged, and `lost` gets a
-/// line for each part that is given up, and for each message in it.
-pub async fn begin_new_group(
+/// A take-over that the other members allow. It has steps, so that a command can take each for all its stores before the next.
+#[derive(Debug)]
+pub struct TakeOver<Store> {
+    store: Store,
+    plan: Box<Plan>,
+}
+
+#[derive(Debug)]
+struct Plan {
+    config: Config,
+    runtime: Runtime,
+    network: Network,
+    asking: Asking,
+    known_generation: u64,
+    /// A member that could repair the log.
+    survivor: Option<u64>,
+    /// The entries that only a survivor has.
+    missing: Vec<Bytes>,
+}
+
+/// Asks the other members whether the store may begin a new group, and fetches the last entries if one of them has more.
+pub async fn plan_take_over(
     mut directory: StoreDir,
     parts: NewGroupParts<'_>,
     asking: Asking,
-    lost: Option<fn(&str)>,
-) -> Result<Result<Recovered, TakeOverRefused>, OperationError> {
+) -> Result<Result<TakeOver<StoreDir>, TakeOverRefused>, OperationError> {
     let NewGroupParts { config, runtime, network, legacy_format, known_generation } = parts;
     if !config.raft.enabled {
         return Err(ReplicaError::NotAReplica.into());
@@ -84,8 +103,17 @@ pub async fn begin_new_group(
     let facts = directory.facts();
     let stopped = open(&directory.overlay(), facts)?;
     let (log_config, is_backup) = (stopped.repair_config(), facts.origin == Origin::Backup);
-    let survey =
+    let mut survey =
         raft_log::survey(&log_config, &stopped.disk, &stopped.segments, is_backup, known_generation).await?;
+    let mut missing = Vec::new();
+    if asking == Asking::First
+        && let Err(TakeOverRefused::BetterSurvivor { node, theirs, .. }) = survey.may_take_over()
+        && let Some(entries) =
+            raft_log::missing_entries(&log_config, &stopped.disk, &stopped.segments, node, theirs).await?
+    {
+        survey.last = survey.survivors.iter().filter_map(|survivor| survivor.last).max();
+        missing = entries;
+    }
     let refused = match asking {
         Asking::First => survey.may_take_over().err(),
         Asking::Forced => survey.superseded_by.map(|generation| TakeOverRefused::Superseded { generation }),
@@ -96,26 +124,59 @@ pub async fn begin_new_group(
         return Ok(Err(refused));
     }
     drop(stopped);
-
-    let owned = directory.own(purpose)?;
-    let parts = open(owned.disk(), owned.facts())?;
     let survivor = survey.survivors.first().filter(|_| asking == Asking::First).map(|survivor| survivor.node);
-    let salvaged = match lost {
-        Some(mut lost) => salvage(&parts, survivor, Some(&mut lost))?,
-        None => salvage(&parts, survivor, None)?,
-    };
-    if let Err(refused) = salvaged {
-        return Ok(Err(refused));
+    let (config, runtime, network) = (config.clone(), runtime.clone(), network.clone());
+    let plan = Box::new(Plan { config, runtime, network, asking, known_generation, survivor, missing });
+    Ok(Ok(TakeOver { store: directory, plan }))
+}
+
+impl Plan {
+    fn open<'a>(&'a self, broker: &'a str, store: &OwnedStore) -> Result<LogParts<'a>, OperationError> {
+        LogParts::open(&self.config, broker, store.disk(), store.facts(), &self.runtime, &self.network)
     }
-    let (is_forced, is_rescue) = (asking == Asking::Forced, asking == Asking::Rescue);
-    let new = NewGroup { is_backup, is_forced, is_rescue, known_generation };
-    if is_rescue {
-        owned.add_mark(mark::RESCUE, b"")?;
+}
+
+impl TakeOver<StoreDir> {
+    /// Checks the whole log; the store stays a member of its group. With `lost`, a damaged log is salvaged, and `lost` gets a line for
+    /// each part that is given up, and for each message in it.
+    pub fn check_log(
+        self,
+        lost: Option<fn(&str)>,
+    ) -> Result<Result<TakeOver<OwnedStore>, TakeOverRefused>, OperationError> {
+        let Self { store, plan } = self;
+        let broker = plan.config.identity().broker;
+        let store = store.own(Purpose::BeginGroup(&replica_of(&plan.config, &broker)?))?;
+        let parts = plan.open(&broker, &store)?;
+        let salvaged = match lost {
+            Some(mut lost) => salvage(&parts, plan.survivor, Some(&mut lost))?,
+            None => salvage(&parts, plan.survivor, None)?,
+        };
+        drop(parts);
+        Ok(salvaged.map(|()| TakeOver { store, plan }))
     }
-    let begun = raft_log::begin_new_group(&parts.log_config(), &parts.disk, &parts.segments, new)?;
-    owned.remove_mark(mark::BACKUP)?;
-    let last_message_ms = begun.last_records.and_then(|records| last_store_time(&records));
-    Ok(Ok(Recovered { entries: begun.entries, identity: begun.identity, is_rescue, last_message_ms }))
+}
+
+impl TakeOver<OwnedStore> {
+    /// Makes the store the beginning of a new group.
+    pub fn begin(self) -> Result<Recovered, OperationError> {
+        let Self { store, plan } = self;
+        let broker = plan.config.identity().broker;
+        let (parts, is_rescue) = (plan.open(&broker, &store)?, plan.asking == Asking::Rescue);
+        let new = NewGroup {
+            is_backup: store.facts().origin == Origin::Backup,
+            is_forced: plan.asking == Asking::Forced,
+            is_rescue,
+            known_generation: plan.known_generation,
+            missing: &plan.missing,
+        };
+        if is_rescue {
+            store.add_mark(mark::RESCUE, b"")?;
+        }
+        let begun = raft_log::begin_new_group(&parts.log_config(), &parts.disk, &parts.segments, new)?;
+        store.remove_mark(mark::BACKUP)?;
+        let last_message_ms = begun.last_records.and_then(|records| last_store_time(&records));
+        Ok(Recovered { entries: begun.entries, identity: begun.identity, is_rescue, last_message_ms })
+    }
 }
 
 fn last_store_time(mut records: &[u8]) -> Option<i64> {
