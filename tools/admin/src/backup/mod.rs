@@ -11,9 +11,9 @@ mod room;
 mod small_files;
 mod source;
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -57,7 +57,17 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let (directory, store) = (Path::new(given.need("d")), given.value("s").map(Path::new));
     let timeout = Duration::from_secs(given.number::<u32>("timeout")?.unwrap_or(60).into());
     let mut failures = Vec::new();
-    for (name, address) in brokers(&call).await? {
+    let brokers = brokers(&call).await?;
+    let was_interrupted = brokers
+        .iter()
+        .any(|(name, _)| partial_of(directory, name).exists() && !directory.join(name).exists());
+    for (name, address) in brokers {
+        if was_interrupted && directory.join(&name).join("SHA256SUMS").exists() {
+            crate::complain(&format!(
+                "keeping the backup of {name} that the interrupted command completed; it lacks later messages\n"
+            ));
+            continue;
+        }
         let one = async {
             let address = address.context("it has no running replica or master on this machine")?;
             back_up(&Source::of(call.session, address, store, timeout).await?, directory).await
@@ -95,17 +105,43 @@ async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(String, Option<String>)
     Ok(brokers.chain(lost.map(|(name, _)| (name, None))).collect())
 }
 
+fn partial_of(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}.partial"))
+}
+
+/// Creates the directory of an unfinished backup, or empties the one that an interrupted command has left. Returns its lock.
+fn take_partial(partial: &Path) -> anyhow::Result<File> {
+    ensure!(!partial.is_symlink(), "it is a symbolic link: remove it");
+    partial.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let is_left = partial.exists();
+    if !is_left {
+        // The tables hold passwords.
+        DirBuilder::new().mode(0o700).create(partial)?;
+    }
+    let lock = File::open(partial)?;
+    match lock.try_lock() {
+        Err(TryLockError::WouldBlock) => bail!("another backup is writing to it"),
+        Err(error) if is_left => {
+            bail!("it exists, and cannot be locked ({error}): remove it if no other backup runs")
+        }
+        _ => {}
+    }
+    for entry in fs::read_dir(partial)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(lock)
+}
+
 /// Makes the backup in a new directory, and returns what to show.
 async fn back_up(source: &Source<'_>, directory: &Path) -> anyhow::Result<(String, Shown)> {
-    let (target, partial) =
-        (directory.join(&source.name), directory.join(format!("{}.partial", source.name)));
+    let (target, partial) = (directory.join(&source.name), partial_of(directory, &source.name));
     ensure!(!target.exists(), "{} exists already: choose another directory", target.display());
-    let start = log_copy::segments(&source.log_directory)?.first().copied().unwrap_or(0);
-    let end = source.final_end(source.catch_up().await?).await?.unwrap_or(start);
-    room::check(source, directory, end.saturating_sub(start) + small_files::bytes(&source.root)?)?;
-    // The tables hold passwords.
-    let created = fs::create_dir_all(directory).and_then(|()| DirBuilder::new().mode(0o700).create(&partial));
-    created.with_context(|| format!("cannot create {}", partial.display()))?;
+    let _lock = take_partial(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
     let (bytes, description, damage) =
         fill(source, &partial).await.inspect_err(|_| drop(fs::remove_dir_all(&partial)))?;
     if !damage.is_empty() {
@@ -158,6 +194,9 @@ async fn verify(source: &Source<'_>, log: &mut LogCopy) -> anyhow::Result<Vec<u6
 
 /// Fills an empty directory. Returns the bytes of the log, the content of `backup.json`, and where the log is damaged.
 async fn fill(source: &Source<'_>, target: &Path) -> anyhow::Result<(u64, Shown, Vec<u64>)> {
+    let start = log_copy::segments(&source.log_directory)?.first().copied().unwrap_or(0);
+    let end = source.final_end(source.catch_up().await?).await?.unwrap_or(start);
+    room::check(source, target, end.saturating_sub(start) + small_files::bytes(&source.root)?)?;
     let began = jiff::Timestamp::now();
     let mut log = LogCopy::new(&source.log_directory, target)?;
     let mut files = copy_consistently(source, target, &mut log).await?;

@@ -33,7 +33,8 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let address = call.given.need("b");
     let give_up = Instant::now() + Duration::from_secs(call.given.number("t")?.unwrap_or(600));
     let (mut wanted, mut report_at) = (None, Instant::now() + SILENCE_MAX);
-    let (mut was_refused, mut behind_at) = (false, None);
+    // The replica may have become ready just before the first request.
+    let (mut was_refused, mut behind_at) = (false, call.session.is_signed().then(Instant::now));
     loop {
         if call.session.is_signed() && is_behind(&call, address).await {
             behind_at = Some(Instant::now());

@@ -291,3 +291,56 @@ fn a_replicas_store_is_given_up_only_for_a_later_generation() {
         assert!(!rejoins(&terminal, "after") && path.join("after/raft").exists());
     });
 }
+
+#[test]
+fn an_interrupted_backup_is_repeated_and_a_running_one_is_left_alone() {
+    let terminal = Terminal::start(&["a", "b"], &[]);
+    terminal.create_topic("kept", 1);
+    terminal.succeed("backup -d monday", b"");
+    let path = |name: &str| terminal.directory.path().join("monday").join(name);
+    std::fs::rename(path("b"), path("b.partial")).unwrap();
+    std::fs::write(path("b.partial/left"), "").unwrap();
+    let running = File::open(path("b.partial")).unwrap();
+    running.lock().unwrap();
+    assert!(terminal.run("backup -d monday", b"").errors.contains("another backup is writing"));
+    assert!(path("b.partial/left").exists());
+    running.unlock().unwrap();
+    let repeated = terminal.run("backup -d monday", b"");
+    assert!(repeated.code == 0 && repeated.errors.contains("keeping the backup of a"), "{repeated:?}");
+    assert_eq!(["b/SHA256SUMS", "b/left", "b.partial"].map(|name| path(name).exists()), [true, false, false]);
+}
+
+#[test]
+fn a_restore_without_a_file_keeps_the_longer_one_of_two_retentions() {
+    as_only_replica(|raft| {
+        let mut terminal = Terminal::start(&["a"], raft);
+        terminal.create_topic("kept", 1);
+        eventually("the log has the setting", || {
+            terminal.run("updateBrokerConfig -b a -k fileReservedTime -v 96", b"").out.contains("overrides")
+        });
+        terminal.succeed("backup -d good", b"");
+        let backup = format!("--backup={}", terminal.directory.path().join("good").display());
+        for (configured, expected) in [("720", 720), ("24", 96)] {
+            terminal.stop_broker();
+            let settings = &[raft, &[("fileReservedTime", configured)]].concat();
+            let mut words = Vec::from(["mqbroker", "restore", "--replace", &backup].map(str::to_owned));
+            words.extend(
+                terminal.config("a", settings).iter().map(|(key, value)| format!("--set={key}={value}")),
+            );
+            eventually("it is restored", || {
+                broker::run_command(words.iter().map(OsString::from)) == ExitCode::SUCCESS
+            });
+            let expect = |terminal: &mut Terminal, settings: &[(&str, &str)]| {
+                terminal.start_broker("a", settings);
+                eventually("it serves", || terminal.run("produce kept", b"new\n").code == 0);
+                eventually("the retention is in force", || {
+                    terminal.brokers[0].parts().config.get().store.file_reserved.0 == expected
+                });
+            };
+            expect(&mut terminal, settings);
+            terminal.stop_broker();
+            // The log has it, for the replicas whose files were not changed.
+            expect(&mut terminal, raft);
+        }
+    });
+}
