@@ -150,6 +150,14 @@ pub trait DiskFile: Send + Sync + Debug {
     /// that the disk cannot read are an error, so request no more than you need. Meant for preallocated files: bytes that were handed
     /// out must not be written again while a reader holds them.
     fn read_bytes(&self, position: u64, len: usize) -> io::Result<Bytes>;
+    /// As `read_bytes`, but `None` if that would read the disk: it reads far around the bytes, which suits only a walk through the file.
+    fn read_cached(&self, position: u64, len: usize) -> io::Result<Option<Bytes>> {
+        self.read_bytes(position, len).map(Some)
+    }
+    /// Starts to read the pages of these bytes into the page cache, and does not wait. `read_at` of these bytes then reads no others.
+    fn will_read(&self, _position: u64, _len: usize) {}
+    /// Drops these bytes from the page cache, unless a reader has mapped them.
+    fn evict(&self, _position: u64, _len: usize) {}
     /// Makes bytes and size durable. After an error it is unknown what was kept: the caller must not try again.
     fn sync_data(&self) -> io::Result<()>;
     /// Makes the file at least `len` bytes long with room reserved on the disk, so that a later write cannot find the disk full.

@@ -2,6 +2,7 @@
 //! processor about them.
 #![allow(unsafe_code)]
 
+use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -9,6 +10,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use memmap2::{Mmap, MmapOptions};
 use rustix::mm::Advice;
+
+// SAFETY: these are the declarations of the C library, and `getpagesize` has no precondition. rustix has no `mincore`.
+unsafe extern "C" {
+    safe fn getpagesize() -> c_int;
+    fn mincore(start: *mut c_void, len: usize, pages: *mut u8) -> c_int;
+}
 
 /// Maps the first `len` bytes of `file`. The map lives as long as any slice of the result does, even after the file is unlinked.
 /// It holds a clone of `maps` for that time.
@@ -32,6 +39,22 @@ pub(crate) fn populate(bytes: &[u8]) -> bool {
     let start = bytes.as_ptr().cast_mut().cast();
     // SAFETY: the advice changes neither the bytes nor the map; the kernel refuses a range that is no map.
     unsafe { rustix::mm::madvise(start, bytes.len(), Advice::LinuxPopulateRead) }.is_ok()
+}
+
+/// The size of a page of memory.
+pub(crate) fn page_bytes() -> usize {
+    getpagesize() as usize
+}
+
+/// Whether all these bytes of a map are in the page cache; true if the kernel does not tell. They begin at the beginning of a page.
+pub(crate) fn is_cached(bytes: &[u8]) -> bool {
+    const PAGES: usize = 256;
+    let (mut pages, page_bytes) = ([0_u8; PAGES], page_bytes());
+    bytes.chunks(PAGES * page_bytes).all(|chunk| {
+        // SAFETY: the kernel writes one byte for each page of the chunk, which has at most `PAGES`. It does not touch the chunk.
+        let status = unsafe { mincore(chunk.as_ptr().cast_mut().cast(), chunk.len(), pages.as_mut_ptr()) };
+        status != 0 || pages[..chunk.len().div_ceil(page_bytes)].iter().all(|page| page & 1 == 1)
+    })
 }
 
 /// Has the processor fetch these bytes from memory in the background. They lie in so many cache lines that it would otherwise

@@ -44,6 +44,12 @@ impl Populated {
         self.missing(range, tick()).next().is_none()
     }
 
+    /// The most that [`Self::hold`] reads for `range`.
+    pub(crate) fn around(map: &[u8], range: &Range<usize>, data_end: usize) -> Range<usize> {
+        let end = data_end.clamp(range.end, range.end.next_multiple_of(PART_BYTES));
+        range.start / PART_BYTES * PART_BYTES..end.min(map.len())
+    }
+
     /// Makes `range` of the map safe to touch; false when that is not possible. Beyond `range`, nothing behind `data_end` is read:
     /// it is not in memory, and the thread would wait for the disk.
     pub(crate) fn hold(&self, map: &[u8], range: &Range<usize>, data_end: usize) -> bool {

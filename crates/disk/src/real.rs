@@ -5,6 +5,8 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
+use rustix::fs::{Advice, AtFlags, FallocateFlags, StatxFlags};
 use rustix::io::Errno;
 
 use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space};
@@ -28,6 +30,9 @@ const GROUP: u32 = 0o070;
 
 /// The most slices that one `pwritev` takes on Linux (`UIO_MAXIOV`).
 const SLICES_MAX: usize = 1024;
+
+/// Linux cuts an advice to read at the device's read-ahead or its largest request. This is the default of the first.
+const ADVISED_BYTES: u64 = 128 << 10;
 
 /// Where Linux identifies the present boot.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -223,6 +228,53 @@ impl RealFile {
         }
     }
 
+    /// Bytes of the map; `None` if a part of it has to be populated that `may_populate` refuses.
+    fn share(
+        &self,
+        position: u64,
+        len: usize,
+        may_populate: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<Option<Bytes>> {
+        if len == 0 {
+            return Ok(Some(Bytes::new()));
+        }
+        let start = usize::try_from(position).map_err(|_| io::ErrorKind::UnexpectedEof)?;
+        let end = start.checked_add(len).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let populated = self.populated.get_or_init(Box::default);
+        let known = {
+            let map = self.map.read();
+            if end <= map.len() && populated.holds(&(start..end)) {
+                return Ok(Some(map.slice(start..end)));
+            }
+            Some(map.clone()).filter(|map| end <= map.len())
+        };
+        // The lock is free meanwhile, because the disk may be slow.
+        let map = known.map_or_else(|| self.map_up_to(end), Ok)?;
+        let data_end = self.data_end();
+        let around = Populated::around(&map, &(start..end), data_end);
+        // The last page reaches beyond the end of a file that another program has cut. A later page cannot be populated then.
+        let has_later_page = around.end > end.next_multiple_of(mapped::page_bytes());
+        if !may_populate(&map[around]) {
+            return Ok(None);
+        }
+        if (has_later_page || self.len()? >= end as u64) && populated.hold(&map, &(start..end), data_end) {
+            return Ok(Some(map.slice(start..end)));
+        }
+        // A copy returns the disk's error. On an older kernel it is the only way to read.
+        let mut copy = vec![0; len];
+        if self.read_at(position, &mut copy)? < len {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(Some(copy.into()))
+    }
+
+    /// Advice that fails costs only speed.
+    fn advise(&self, range: Range<u64>, advice: Advice) {
+        if let Some(len) = NonZeroU64::new(range.end - range.start) {
+            let _ = rustix::fs::fadvise(&self.file, range.start, Some(len), advice);
+        }
+    }
+
     /// Drops this handle's map, and returns whether that was the last one.
     fn unmap(&self) -> bool {
         *self.map.write() = Bytes::new();
@@ -290,31 +342,22 @@ impl DiskFile for RealFile {
     }
 
     fn read_bytes(&self, position: u64, len: usize) -> io::Result<Bytes> {
-        if len == 0 {
-            return Ok(Bytes::new());
+        self.share(position, len, |_| true).map(Option::unwrap_or_default)
+    }
+
+    fn read_cached(&self, position: u64, len: usize) -> io::Result<Option<Bytes>> {
+        self.share(position, len, mapped::is_cached)
+    }
+
+    fn will_read(&self, position: u64, len: usize) {
+        let end = position + len as u64;
+        for from in (position / ADVISED_BYTES..end.div_ceil(ADVISED_BYTES)).map(|nth| nth * ADVISED_BYTES) {
+            self.advise(from.max(position)..end.min(from + ADVISED_BYTES), Advice::WillNeed);
         }
-        let start = usize::try_from(position).map_err(|_| io::ErrorKind::UnexpectedEof)?;
-        let end = start.checked_add(len).ok_or(io::ErrorKind::UnexpectedEof)?;
-        let populated = self.populated.get_or_init(Box::default);
-        let known = {
-            let map = self.map.read();
-            if end <= map.len() && populated.holds(&(start..end)) {
-                return Ok(map.slice(start..end));
-            }
-            Some(map.clone()).filter(|map| end <= map.len())
-        };
-        // The lock is free meanwhile, because the disk may be slow.
-        let map = known.map_or_else(|| self.map_up_to(end), Ok)?;
-        // The last page reaches beyond the end of a file that another program has cut.
-        if self.len()? >= end as u64 && populated.hold(&map, &(start..end), self.data_end()) {
-            return Ok(map.slice(start..end));
-        }
-        // A copy returns the disk's error. On an older kernel it is the only way to read.
-        let mut copy = vec![0; len];
-        if self.read_at(position, &mut copy)? < len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        Ok(copy.into())
+    }
+
+    fn evict(&self, position: u64, len: usize) {
+        self.advise(position..position + len as u64, Advice::DontNeed);
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -7,6 +7,7 @@
 
 mod prefill;
 mod prepend;
+mod reads;
 mod release;
 mod rewrite;
 mod salvage;
@@ -18,7 +19,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use crate::disk::{DirectoryEntry, Disk, DiskFile, OpenHow, Space};
@@ -237,21 +237,6 @@ impl Segments {
         }
         let written = segment.file(&*self.disk)?.write_vectored_at(position % self.segment_bytes, slices);
         written.map_err(|error| DiskError::io("write", &segment.path, error))
-    }
-
-    /// Shares `len` bytes inside one segment, without a copy on a real disk.
-    pub fn read(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
-        let at = position % self.segment_bytes;
-        if at + len as u64 > self.segment_bytes {
-            return Err(self.out_of_range(position, len as u64));
-        }
-        if len == 0 {
-            return Ok(Bytes::new());
-        }
-        // A slow disk must hold up neither the next segment nor the readers of others.
-        let segment = self.segment_at(position).ok_or_else(|| self.out_of_range(position, len as u64))?;
-        let read = segment.file(&*self.disk)?.read_bytes(at, len);
-        read.map_err(|error| self.cannot_read(position, DiskError::io("read", &segment.path, error)))
     }
 
     /// Makes the bytes in `from..to` durable. Safe beside `write_at`; segments dropped meanwhile are skipped. After one failure

@@ -1,0 +1,72 @@
+//! Reads inside one segment. They differ in what else the disk reads, and in what stays in the page cache.
+
+use std::io;
+
+use bytes::Bytes;
+
+use super::Segments;
+use crate::disk::DiskFile;
+use crate::error::DiskError;
+
+impl Segments {
+    /// Shares `len` bytes, without a copy on a real disk. The disk reads ahead.
+    pub fn read(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
+        self.read_with(position, len, |file, at| file.read_bytes(at, len))
+    }
+
+    /// The same without reading the disk: `None` unless these bytes and those around them are in the page cache.
+    pub fn read_cached(&self, position: u64, len: usize) -> Result<Option<Bytes>, DiskError> {
+        self.read_with(position, len, |file, at| file.read_cached(at, len))
+    }
+
+    /// Copies `len` bytes. The disk reads only their pages.
+    pub fn read_exactly(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
+        self.read_with(position, len, |file, at| copy(file, at, len))
+    }
+
+    /// Reads `len` bytes, which stay in the page cache only if they were there.
+    pub fn read_once(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
+        self.read_with(position, len, |file, at| match file.read_cached(at, len)? {
+            Some(bytes) => Ok(bytes),
+            None => copy(file, at, len).inspect(|_| file.evict(at, len)),
+        })
+    }
+
+    /// Has the disk start to read these bytes, as far as their segment goes. The read that follows reports errors.
+    pub fn will_read(&self, position: u64, len: usize) {
+        let len = len.min((self.segment_bytes - position % self.segment_bytes) as usize);
+        let _ = self.read_with(position, len, |file, at| {
+            file.will_read(at, len);
+            Ok(())
+        });
+    }
+
+    /// Calls `read` with the file of these bytes, and their place in it.
+    fn read_with<T: Default>(
+        &self,
+        position: u64,
+        len: usize,
+        read: impl FnOnce(&dyn DiskFile, u64) -> io::Result<T>,
+    ) -> Result<T, DiskError> {
+        let at = position % self.segment_bytes;
+        if at + len as u64 > self.segment_bytes {
+            return Err(self.out_of_range(position, len as u64));
+        }
+        if len == 0 {
+            return Ok(T::default());
+        }
+        // A slow disk must hold up neither the next segment nor the readers of others.
+        let segment = self.segment_at(position).ok_or_else(|| self.out_of_range(position, len as u64))?;
+        let read = read(&**segment.file(&*self.disk)?, at);
+        read.map_err(|error| self.cannot_read(position, DiskError::io("read", &segment.path, error)))
+    }
+}
+
+fn copy(file: &dyn DiskFile, at: u64, len: usize) -> io::Result<Bytes> {
+    file.will_read(at, len);
+    let mut bytes = vec![0; len];
+    if file.read_at(at, &mut bytes)? < len {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes.into())
+}
