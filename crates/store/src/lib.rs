@@ -40,7 +40,7 @@ pub use read::request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, Ta
 pub use recovery::log_mismatch::{
     LogMismatch, checkpoint_position, is_log_of_group, log_extent, log_mismatch,
 };
-pub use remote::{RemoteLog, RemoteMessage, RemoteQueue};
+pub use remote::{PositionHint, RemoteLog, RemoteMessage, RemoteQueue};
 pub use state::counters::{Figures, PUT_TIME_BOUNDS, PutTimes};
 pub use store::MessageStore;
 pub use store::replicated::KnownEnds;

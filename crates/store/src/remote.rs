@@ -30,6 +30,7 @@ pub trait RemoteLog: Debug + Send + Sync + 'static {
     fn read(
         &self,
         queue: RemoteQueue<'_>,
+        position_of: PositionHint<'_>,
         range: (u64, usize),
         is_wanted: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
@@ -39,15 +40,24 @@ pub trait RemoteLog: Debug + Send + Sync + 'static {
     fn offset_by_time(
         &self,
         queue: RemoteQueue<'_>,
+        position_of: PositionHint<'_>,
         is_before: &dyn Fn(i64) -> bool,
     ) -> Result<Option<u64>, StoreError>;
 
     /// The store time of a message, or of one shortly before it in its queue: no message is downloaded for it.
-    fn store_time(&self, queue: RemoteQueue<'_>, offset: u64) -> Result<Option<i64>, StoreError>;
+    fn store_time(
+        &self,
+        queue: RemoteQueue<'_>,
+        position_of: PositionHint<'_>,
+        offset: u64,
+    ) -> Result<Option<i64>, StoreError>;
 
     /// The message that begins at a position.
     fn message_at(&self, position: u64) -> Result<Option<Bytes>, StoreError>;
 }
+
+/// Where in the log the message at an offset was, if its consume queue still has the unit. It may be wrong.
+pub type PositionHint<'a> = &'a dyn Fn(u64) -> Option<u64>;
 
 /// Names a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -20,19 +20,28 @@ const SEGMENT: u64 = 1 << 30;
 /// Enough for two pages.
 const COUNT: u64 = (PAGE_OBJECTS + TAIL_MAX) as u64;
 
+/// The objects that have a message of the quiet topic U.
+const QUIET: [u64; 4] = [0, 5, 60, 63];
+
 /// A catalog and its bucket. The object of segment n has message n of topic T, stored at n + 1 ms.
 struct History {
     bucket: MemoryBucket,
     objects: Arc<Objects>,
     catalog: Catalog,
     ids: AtomicU64,
+    has_quiet: bool,
 }
 
 impl History {
     async fn of(count: u64) -> Self {
+        Self::with(count, false).await
+    }
+
+    async fn with(count: u64, has_quiet: bool) -> Self {
         let bucket = MemoryBucket::default();
         let objects = Arc::new(Objects::new(Arc::new(bucket.clone()), None));
-        let mut history = Self { bucket, objects, catalog: Catalog::default(), ids: AtomicU64::new(1 << 40) };
+        let mut history =
+            Self { bucket, objects, catalog: Catalog::default(), ids: AtomicU64::new(1 << 40), has_quiet };
         let mut chosen = Vec::new();
         for number in 0..count {
             chosen.push(history.upload(number).await);
@@ -51,6 +60,11 @@ impl History {
         let mut row = Row::new(0);
         row.add(number, segment, stored_ms);
         row.describe(8, 0);
+        let quiet = QUIET.iter().position(|at| *at == number).map(|offset| {
+            let mut row = Row::new(1);
+            row.add(offset as u64, segment, stored_ms);
+            row.encode()
+        });
         for (kind, key, value) in [
             (Section::Messages, place(0, number).to_vec(), number.to_be_bytes().to_vec()),
             (Section::Queues, row_key("T", 0), row.encode()),
@@ -58,6 +72,9 @@ impl History {
             let mut section = SectionWriter::new(kind);
             writer.begin_index();
             writer.add(&mut section, (&key, &value), stored_ms).await.unwrap();
+            if let Some(row) = quiet.as_ref().filter(|_| self.has_quiet && kind == Section::Queues) {
+                writer.add(&mut section, (&row_key("U", 0), row), stored_ms).await.unwrap();
+            }
             writer.end_section(section).await.unwrap();
         }
         writer.finish(Ok(())).await.unwrap()
@@ -106,17 +123,34 @@ impl History {
         self.bucket.keys().iter().filter(|key| key.starts_with(directory)).count() as u64
     }
 
-    /// The first message from each of these offsets on.
-    async fn read(&self, offsets: &[u64]) -> Vec<u64> {
+    fn reader(&self) -> Reader {
         let (runtime, config) =
             (Runtime::simulated(1, 0), ReaderConfig { cache_bytes: 32 << 20, ..Default::default() });
         let bucket = (Arc::clone(&self.objects), Threads::start(&runtime).unwrap());
-        let (reader, mut found) = (Reader::new(Some(bucket), config, || Mode::Enabled, runtime), Vec::new());
+        let reader = Reader::new(Some(bucket), config, || Mode::Enabled, runtime);
         reader.change(|catalog| *catalog = self.catalog.clone());
+        reader
+    }
+
+    /// The result of a lookup with an empty cache, and the number of its requests.
+    async fn look_up<T>(&self, lookup: impl Fn(&Reader) -> Result<T, StoreError>) -> (T, u64) {
+        let (reader, before) = (self.reader(), self.bucket.requests());
+        loop {
+            match lookup(&reader) {
+                Err(StoreError::Downloading(download)) => download.ended().await,
+                found => return (found.unwrap(), self.bucket.requests() - before),
+            }
+        }
+    }
+
+    /// The first message from each of these offsets on.
+    async fn read(&self, offsets: &[u64]) -> Vec<u64> {
+        let (reader, mut found) = (self.reader(), Vec::new());
         for offset in offsets {
             loop {
                 let read = reader.read(
                     RemoteQueue::Of { topic: "T", queue_id: 0 },
+                    &|_| None,
                     (*offset, 1),
                     None,
                     &mut |message| {
@@ -230,5 +264,30 @@ async fn the_local_indexes_stay_within_a_twentieth_of_the_disk_and_an_upload_cop
         copied = Some(objects.copy_indexes(list, copied, true).await.unwrap());
         assert!((90..=100).contains(&disk.list(directory).unwrap().len()));
         assert!(number == 200 || history.bucket.requests() == requests + 1);
+    }
+}
+
+#[tokio::test]
+async fn the_cost_of_a_lookup_in_a_quiet_queue_does_not_grow_with_the_archive() {
+    let queue = RemoteQueue::Of { topic: "U", queue_id: 0 };
+    let right = |offset: u64| QUIET.get(offset as usize).map(|number| number * SEGMENT);
+    let hints: [(store::PositionHint<'_>, u64); 3] =
+        [(&right, 12), (&|_| None, 400), (&|_| Some(61 * SEGMENT), 400)];
+    for count in [64, 100, 1_000] {
+        let mut history = History::with(count, true).await;
+        history.catalog.queues.insert("U".to_owned(), [(0, QueueSpan { since: 0, min: 0, end: 4 })].into());
+        for (hint, requests_max) in hints {
+            for (offset, stored_ms) in (0_u64..).zip(QUIET.map(|number| number as i64 + 1)) {
+                let (time, by_offset) =
+                    history.look_up(|reader| reader.store_time(queue, hint, offset)).await;
+                let (next, by_time) =
+                    history.look_up(|reader| reader.offset_by_time(queue, hint, &|ms| ms <= stored_ms)).await;
+                assert_eq!((time, next), (Some(stored_ms), (offset < 3).then_some(offset + 1)));
+                assert!(
+                    by_offset.max(by_time) <= requests_max,
+                    "{by_offset} and {by_time} for {count} objects"
+                );
+            }
+        }
     }
 }

@@ -137,6 +137,7 @@ impl Tiered<'_> {
         let mut offsets = Vec::new();
         self.log.read(
             self.queue,
+            &|offset| self.position_of(offset),
             (from, count_max),
             request.tags,
             &mut |RemoteMessage { offset, record }| {
@@ -173,25 +174,43 @@ impl Tiered<'_> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         // A consumer's progress needs a position in its light queue, also behind a message that is gone.
         let begins_at = if let RemoteQueue::Light { begins_at, .. } = self.queue { begins_at } else { 0 };
-        self.log.read(self.queue, (from, count_max), None, &mut |RemoteMessage { offset, record }| {
-            bytes += record.as_ref().map_or(0, Bytes::len);
-            let fits = messages.is_empty() || (messages.len() < count_max && bytes <= bytes_max);
-            if fits {
-                let parsed = record.as_deref().and_then(Record::parse);
-                let position = parsed.map_or(begins_at, |record| record.physical_offset);
-                messages.push(LightMessage { offset, position, record });
-            }
-            fits
-        })?;
+        self.log.read(
+            self.queue,
+            &|offset| self.position_of(offset),
+            (from, count_max),
+            None,
+            &mut |RemoteMessage { offset, record }| {
+                bytes += record.as_ref().map_or(0, Bytes::len);
+                let fits = messages.is_empty() || (messages.len() < count_max && bytes <= bytes_max);
+                if fits {
+                    let parsed = record.as_deref().and_then(Record::parse);
+                    let position = parsed.map_or(begins_at, |record| record.physical_offset);
+                    messages.push(LightMessage { offset, position, record });
+                }
+                fits
+            },
+        )?;
         Ok(messages)
     }
 
+    /// Retention keeps the last file of a consume queue, so a quiet queue has the units of messages that left the local log long ago.
+    fn position_of(self, offset: u64) -> Option<u64> {
+        let RemoteQueue::Of { topic, queue_id } = self.queue else { return None };
+        let queue = self.store.find_queue(topic, queue_id)?;
+        match queue.unit(offset) {
+            Ok(Some(unit)) if unit.is_message() => Some(unit.physical_offset),
+            _ => queue.log_end().checked_sub(1).filter(|_| offset + 1 == queue.max_offset()),
+        }
+    }
+
     pub(super) fn store_time(self, offset: u64) -> Result<Option<i64>, StoreError> {
-        self.log.store_time(self.queue, offset)
+        self.log.store_time(self.queue, &|offset| self.position_of(offset), offset)
     }
 
     /// The first offset that is not before a time; `None` if that is a local one.
     pub(super) fn search(self, timestamp: i64, boundary: Boundary) -> Result<Option<u64>, StoreError> {
-        self.log.offset_by_time(self.queue, &|stored| boundary.is_before(Some(stored), timestamp))
+        self.log.offset_by_time(self.queue, &|offset| self.position_of(offset), &|stored| {
+            boundary.is_before(Some(stored), timestamp)
+        })
     }
 }

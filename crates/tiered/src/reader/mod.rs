@@ -16,7 +16,7 @@ use bytes::Bytes;
 use disk::{Bug, planted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use runtime::Runtime;
-use store::{Record, RemoteLog, RemoteMessage, RemoteQueue, StoreError};
+use store::{PositionHint, Record, RemoteLog, RemoteMessage, RemoteQueue, StoreError};
 
 use self::index::Index;
 use crate::cache::Cache;
@@ -187,23 +187,30 @@ impl RemoteLog for Reader {
     fn read(
         &self,
         queue: RemoteQueue<'_>,
+        position_of: PositionHint<'_>,
         range: (u64, usize),
         is_wanted: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
-        self.queue(queue)?.read(range, is_wanted, take)
+        self.queue(queue, position_of)?.read(range, is_wanted, take)
     }
 
     fn offset_by_time(
         &self,
         queue: RemoteQueue<'_>,
+        position_of: PositionHint<'_>,
         is_before: &dyn Fn(i64) -> bool,
     ) -> Result<Option<u64>, StoreError> {
-        self.queue(queue)?.offset_by_time(is_before)
+        self.queue(queue, position_of)?.offset_by_time(is_before)
     }
 
-    fn store_time(&self, queue: RemoteQueue<'_>, offset: u64) -> Result<Option<i64>, StoreError> {
-        self.queue(queue)?.store_time(offset)
+    fn store_time(
+        &self,
+        queue: RemoteQueue<'_>,
+        position_of: PositionHint<'_>,
+        offset: u64,
+    ) -> Result<Option<i64>, StoreError> {
+        self.queue(queue, position_of)?.store_time(offset)
     }
 
     fn message_at(&self, position: u64) -> Result<Option<Bytes>, StoreError> {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use store::{Record, RemoteMessage, RemoteQueue, StoreError};
+use store::{PositionHint, Record, RemoteMessage, RemoteQueue, StoreError};
 
 use super::Reader;
 use super::index::Index;
@@ -27,25 +27,43 @@ pub(super) struct Queue<'a> {
     objects: ObjectList,
     /// The positions whose objects may have its messages.
     range: Range<u64>,
+    /// Its offsets in them, as far as the catalog knows.
+    offsets: Range<u64>,
+    position_of: PositionHint<'a>,
     key: Vec<u8>,
     /// The sections with its rows, and with its entries.
     sections: (Section, Section),
 }
 
 impl Reader {
-    pub(super) fn queue<'a>(&'a self, name: RemoteQueue<'a>) -> Result<Queue<'a>, StoreError> {
+    pub(super) fn queue<'a>(
+        &'a self,
+        name: RemoteQueue<'a>,
+        position_of: PositionHint<'a>,
+    ) -> Result<Queue<'a>, StoreError> {
         let catalog = self.catalog();
-        let (since, key, sections) = match name {
+        let (since, offsets, key, sections) = match name {
             RemoteQueue::Of { topic, queue_id } => {
-                let since = catalog.span_of(topic, queue_id).map_or(u64::MAX, |start| start.since);
-                (since, row_key(topic, queue_id), (Section::Queues, Section::Messages))
+                let span = catalog.span_of(topic, queue_id);
+                let (since, offsets) = span.map_or((u64::MAX, 0..0), |span| (span.since, span.min..span.end));
+                (since, offsets, row_key(topic, queue_id), (Section::Queues, Section::Messages))
             }
             RemoteQueue::Light { name, begins_at } => {
-                (begins_at, row_key(name, 0), (Section::LightQueues, Section::Light))
+                (begins_at, 0..u64::MAX, row_key(name, 0), (Section::LightQueues, Section::Light))
             }
         };
         let (objects, range) = (catalog.objects.clone(), since..catalog.end);
-        Ok(Queue { reader: self, index: self.index()?, name, objects, range, key, sections })
+        Ok(Queue {
+            reader: self,
+            index: self.index()?,
+            name,
+            objects,
+            range,
+            offsets,
+            position_of,
+            key,
+            sections,
+        })
     }
 }
 
@@ -102,7 +120,9 @@ impl Queue<'_> {
         let is_passed = |object: &Object, found: Option<&Row>| {
             is_before(found.map_or(object.last_ms, |row| row.first_ms.min(object.last_ms)))
         };
-        let Some((object, row)) = self.search(&|row| is_before(row.last_ms), &is_passed)? else {
+        let Some((object, row)) =
+            self.search(self.offsets.clone(), &|row| is_before(row.last_ms), &is_passed)?
+        else {
             return Ok(None);
         };
         if !is_before(row.first_ms) {
@@ -192,6 +212,9 @@ impl Queue<'_> {
         window: u64,
         is_wanted: Option<&dyn Fn(i64) -> bool>,
     ) -> Result<(), StoreError> {
+        if from == self.offsets.end {
+            return Ok(());
+        }
         let (mut row, mut bytes, mut position) = (Some(row), 0, first.segment);
         for _ in 0..AHEAD_OBJECTS_MAX {
             let Some(object) = &self.object_from(position)? else { break };
@@ -214,7 +237,7 @@ impl Queue<'_> {
                     .collect();
                 self.index.0.prefetch(object, handles);
             }
-            if bytes >= window {
+            if bytes >= window || row.end == self.offsets.end {
                 break;
             }
         }
@@ -248,42 +271,73 @@ impl Queue<'_> {
 
     /// The first row that has an offset or a later one, and its object.
     fn row_from(&self, offset: u64) -> Result<Option<(Object, Row)>, StoreError> {
-        self.search(&|row| row.end <= offset, &|_, found| found.is_some_and(|row| row.first <= offset))
+        self.search(offset..offset + 1, &|row| row.end <= offset, &|_, found| {
+            found.is_some_and(|row| row.first <= offset)
+        })
     }
 
-    /// The first row that is not before something. An object that cannot be read fails the search only if it may have that row:
-    /// `is_passed` says from the object and the row that was found that it has not.
+    /// The first row that is not before something. `offsets` are those in question: the search ends when it has seen their rows. An
+    /// object that cannot be read fails the search only if it may have that row: `is_passed` says from the object and the row that was
+    /// found that it has not.
     fn search(
         &self,
+        mut offsets: Range<u64>,
         is_before: &dyn Fn(&Row) -> bool,
         is_passed: &dyn Fn(&Object, Option<&Row>) -> bool,
     ) -> Result<Option<(Object, Row)>, StoreError> {
         let (Range { start: mut low, end: mut high }, mut found) = (self.range.clone(), None);
-        let mut unreadable = Vec::new();
-        // Most searches are for the queue's beginning.
-        let mut middle = low;
+        let mut unreadable: Vec<(Object, StoreError)> = Vec::new();
+        // The objects of these positions, from the middle on, lack the queue. It may have ended long before them, so the search takes
+        // turns between the object behind them and the first one.
+        let (mut lacking, mut is_turn_of_first) = (low..low, true);
+        // The end of the last object whose row is before.
+        let mut passed = low;
+        let mut hint = (self.position_of)(offsets.start);
         while low < high {
-            // An object without the queue counts as the next one that has it.
-            let (mut begin, mut position, mut next) = (middle, middle, None);
-            while next.is_none()
-                && let Some(object) = self.object_from(position)?.filter(|object| object.segment < high)
-            {
-                (begin, position) = (begin.min(object.segment), object.end);
-                match self.row(&object) {
-                    Err(error @ StoreError::Remote { .. }) if unreadable.len() < UNREADABLE_MAX => {
-                        unreadable.push((object, error))
-                    }
-                    row => next = Some(object).zip(row?),
+            let hinted = hint.take().filter(|position| (low..high).contains(position));
+            let position = hinted.unwrap_or(if is_turn_of_first { low } else { lacking.end });
+            let Some(object) = self.object_from(position)?.filter(|object| object.segment < high) else {
+                high = if position == lacking.end { lacking.start } else { position };
+                lacking = low.midpoint(high)..low.midpoint(high);
+                continue;
+            };
+            let row = match self.row(&object) {
+                Err(error @ StoreError::Remote { .. }) if unreadable.len() < UNREADABLE_MAX => {
+                    unreadable.push((object, error));
+                    None
                 }
+                row => row?,
+            };
+            let begin = object.segment.min(if position == lacking.end { lacking.start } else { position });
+            let has_queue = row.is_some();
+            match row {
+                Some(row) if is_before(&row) => {
+                    (low, passed, offsets.start) = (object.end, object.end, offsets.start.max(row.end))
+                }
+                Some(row) => {
+                    (high, offsets.end, found) = (begin, offsets.end.min(row.first), Some((object, row)))
+                }
+                None if position == low => low = object.end,
+                None if position == lacking.end => lacking = begin..object.end,
+                None => {}
             }
-            match next {
-                Some((object, row)) if is_before(&row) => low = object.end,
-                later => (high, found) = (begin, later.or(found)),
+            if has_queue {
+                if offsets.is_empty() && (found.is_some() || offsets.start == self.offsets.end) {
+                    return Ok(found);
+                }
+                hint = (self.position_of)(offsets.start.midpoint(offsets.end));
             }
-            middle = low.midpoint(high);
+            if lacking.start <= low {
+                low = low.max(lacking.end);
+            }
+            if lacking.start <= low || high <= lacking.start || lacking.is_empty() {
+                lacking = low.midpoint(high)..low.midpoint(high);
+            }
+            is_turn_of_first = !has_queue && !is_turn_of_first;
         }
         let (end, row) = found.as_ref().map_or((u64::MAX, None), |(object, row)| (object.segment, Some(row)));
-        unreadable.retain(|(object, _)| low < object.end && object.segment < end && !is_passed(object, row));
+        unreadable
+            .retain(|(object, _)| passed < object.end && object.segment < end && !is_passed(object, row));
         unreadable.pop().map_or(Ok(found), |(_, error)| Err(error))
     }
 
@@ -293,6 +347,7 @@ impl Queue<'_> {
         while let Some(object) = self.object_from(position)? {
             match self.row(&object) {
                 Ok(Some(row)) if offset < row.end => return Ok(Some((object, row))),
+                Ok(None) if (self.position_of)(offset).is_some() => return self.row_from(offset),
                 Ok(_) => position = object.end,
                 Err(_) => return self.row_from(offset),
             }
