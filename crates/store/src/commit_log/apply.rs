@@ -35,6 +35,7 @@ impl StoreState {
         deleted_topics: &dyn Fn(&[u8]) -> Option<Vec<String>>,
     ) -> Result<(), StoreError> {
         let mut end = self.group_commit.applying.lock();
+        self.page_checksums.interrupt();
         let mut reader = LogReader::new(&self.segments, from, to).over_lost();
         // The next offsets are assigned by the leader.
         self.show_log(&mut end, &mut reader, &|_| {}, deleted_topics)?;
@@ -120,6 +121,7 @@ impl StoreState {
         self.applied.store(end.position, Ordering::Release);
         batch.notify_arrivals();
         self.hooks.listener.settled();
+        self.page_checksums.add(position, bytes);
         Ok(if is_whole { batch.fit() } else { Fit::Unreadable })
     }
 

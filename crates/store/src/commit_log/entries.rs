@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use disk::Segments;
 use memchr::memmem::Finder;
@@ -124,8 +125,7 @@ impl Entries {
             for (begin, end) in headers(segments, from, to)?.into_iter().rev() {
                 nearest_end.get_or_insert(end);
                 if (position + 1..=segment_end).contains(&end)
-                    && let Some(entry) =
-                        Entry::verify(begin, &segments.salvage(begin, (end - begin) as usize)?)
+                    && let Some(entry) = Entry::verify(begin, &read(segments, begin, (end - begin) as usize)?)
                 {
                     return Ok(Around::Verified(self.note(entry, end)));
                 }
@@ -233,13 +233,20 @@ pub(crate) fn give_up_entry(segments: &Segments, position: u64) -> Result<(), St
 /// Where entries begin, and claim to end, whose headers begin in `from..to` of one segment and bear their own positions.
 fn headers(segments: &Segments, from: u64, to: u64) -> Result<Vec<(u64, u64)>, StoreError> {
     let segment_end = segments.segment_start(from) + segments.segment_bytes();
-    let bytes = segments.salvage(from, (segment_end.min(to + ENTRY_HEADER_BYTES as u64) - from) as usize)?;
+    let bytes = read(segments, from, (segment_end.min(to + ENTRY_HEADER_BYTES as u64) - from) as usize)?;
     let header = |magic: usize| {
         let at = magic.checked_sub(MAGIC_AT)?;
         let begin = long(&bytes, at + POSITION_AT).filter(|own| *own == from + at as u64 && *own < to)?;
         Some((begin, begin + u64::from(word(&bytes, at)?)))
     };
     Ok(MAGIC.find_iter(&bytes).filter_map(header).collect())
+}
+
+/// As [`Segments::salvage`], but the disk does not read ahead.
+fn read(segments: &Segments, position: u64, len: usize) -> Result<Bytes, StoreError> {
+    let cached = segments.read_cached(position, len).transpose();
+    let read = cached.unwrap_or_else(|| segments.read_exactly(position, len));
+    Ok(read.or_else(|_| segments.salvage(position, len))?)
 }
 
 fn is_filler(segments: &Segments, position: u64) -> Result<bool, StoreError> {

@@ -11,6 +11,7 @@ mod group_commit;
 mod light_records;
 mod log_files;
 mod log_reader;
+mod page_checksums;
 mod put;
 mod record;
 pub(crate) mod store_times;
@@ -27,6 +28,7 @@ pub(crate) use light_records::{stamp_light, walk_light};
 pub(crate) use log_files::{LogFile, list as list_files, prepare as prepare_files};
 pub(crate) use log_reader::{LogReader, RECORD_BYTES_MAX};
 pub use log_reader::{SPACER, find_damage};
+pub(crate) use page_checksums::{PAGE_BYTES, PageChecksums};
 pub use put::{Done, OnPut, Put, PutResult, PutStatus};
 pub use record::Record;
 pub(crate) use record::{

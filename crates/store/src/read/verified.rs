@@ -1,6 +1,7 @@
 //! The verified read: every message that the store takes from its log comes through here (docs/adr/0057).
 //!
-//! In a Raft group's log the checksum of its entry vouches for a record. A classic record has a checksum only for its body, and its
+//! In a Raft group's log the checksum of its entry vouches for a record, or those of its pages do.
+//! A classic record has a checksum only for its body, and its
 //! lengths and its position must fit. Always true: damaged bytes are not returned, and a reader passes them only if no other replica can
 //! repair them.
 
@@ -9,13 +10,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use disk::{Bug, planted};
+use disk::{Bug, DiskError, planted};
 use protocol::message::{RecordHead, physical_offset, record_head};
 
+use super::cold_reads::GAP_BYTES;
 use crate::commit_log::{
-    Around, Entry, HEAD_BYTES, RECORD_BYTES_MAX, Record, give_up_entry, set_physical_offset,
+    Around, Entry, HEAD_BYTES, PAGE_BYTES, RECORD_BYTES_MAX, Record, give_up_entry, set_physical_offset,
 };
-use crate::consume_queue::ConsumeQueueUnit;
+use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::state::StoreState;
 
@@ -23,9 +25,7 @@ use crate::state::StoreState;
 const FRESH_FOR: Duration = Duration::from_millis(250);
 const FRESH_BYTES: u64 = 64 << 20;
 
-/// Messages of several queues alternate in the log. One fetch for all that lie close together costs a third of one fetch for each. On
-/// an older kernel this also copies the bytes between them.
-const GAP_BYTES: u64 = 16 << 10;
+/// The most bytes of neighbouring records that are fetched together.
 const FETCHED_BYTES_MAX: u64 = 512 << 10;
 
 /// Where the log ended at two recent moments, the older one first. Readers keep these, so that an append reads no clock.
@@ -48,7 +48,7 @@ impl RecentEnds {
 /// What the log has where a reader expects a record.
 #[derive(Debug)]
 pub(super) enum Finding<'b> {
-    /// The record, and its entry vouches for it.
+    /// The record, and its entry or its pages vouch for it.
     Sound(Record<'b>),
     /// A record whose own fields show no damage.
     Plausible(Record<'b>),
@@ -66,6 +66,12 @@ pub(crate) struct VerifiedRead<'a> {
     fresh_from: u64,
     /// The bytes that were fetched last, and where they begin.
     fetched: (u64, Bytes),
+    /// Whether they came from the disk, and match the checksums of their pages.
+    has_sound_pages: bool,
+    /// The queue that is read in its order, and the offset of the record that is fetched next.
+    pub(super) place: Option<(&'a ConsumeQueue, u64)>,
+    /// The disk was asked for that queue's records before this offset.
+    asked_to: u64,
     /// What lies around the record that was examined last.
     around: Option<Around>,
 }
@@ -73,7 +79,15 @@ pub(crate) struct VerifiedRead<'a> {
 impl<'a> VerifiedRead<'a> {
     /// A read that checks everything: its messages may be copied under a new checksum.
     pub(crate) fn new(state: &'a StoreState) -> Self {
-        Self { state, fresh_from: u64::MAX, fetched: (0, Bytes::new()), around: None }
+        Self {
+            state,
+            fresh_from: u64::MAX,
+            fetched: (0, Bytes::new()),
+            has_sound_pages: false,
+            place: None,
+            asked_to: 0,
+            around: None,
+        }
     }
 
     /// A read for a consumer, which does not check what was just written.
@@ -118,6 +132,12 @@ impl<'a> VerifiedRead<'a> {
         if planted(Bug::CopyUnverified) {
             return Ok(bytes.filter(|bytes| Record::parse(bytes).is_some()));
         }
+        // A body in sound pages may look like a record.
+        self.has_sound_pages = self.has_sound_pages
+            && bytes
+                .as_deref()
+                .and_then(Record::parse)
+                .is_some_and(|record| self.unit_of(position, &record).is_some());
         match self.examine(position, len, bytes.as_deref())? {
             Finding::Sound(_) => return Ok(bytes),
             Finding::Plausible(record) if self.fits_its_unit(position, &record) => {
@@ -135,13 +155,18 @@ impl<'a> VerifiedRead<'a> {
 
     /// Whether a classic record agrees with its unit, which has a second copy of its position and of its tags.
     fn fits_its_unit(&self, position: u64, record: &Record<'_>) -> bool {
-        let queue = self.state.queues.find(record.topic_text(), record.queue_id);
-        let queue = queue.filter(|queue| record.queue_offset >= queue.min_offset());
-        let unit = queue.and_then(|queue| queue.unit(record.queue_offset).ok()?);
-        match unit.filter(|unit| unit.is_message() && unit.physical_offset == position) {
+        match self.unit_of(position, record) {
             Some(unit) => !record.has_damaged_tags(unit.tags_code),
             None => record.physical_offset == position,
         }
+    }
+
+    /// The unit that names the record at a position.
+    fn unit_of(&self, position: u64, record: &Record<'_>) -> Option<ConsumeQueueUnit> {
+        let queue = self.state.queues.find(record.topic_text(), record.queue_id);
+        let queue = queue.filter(|queue| record.queue_offset >= queue.min_offset());
+        let unit = queue.and_then(|queue| queue.unit(record.queue_offset).ok()?);
+        unit.filter(|unit| unit.is_message() && unit.physical_offset == position)
     }
 
     fn read_of(&mut self, unit: &ConsumeQueueUnit) -> Result<Option<Bytes>, StoreError> {
@@ -181,14 +206,16 @@ impl<'a> VerifiedRead<'a> {
                 is_near
             };
             let near = &next[..next.iter().take_while(is_near).count()];
-            let bytes = match segments.read(position, (to - position) as usize) {
+            let fetched = match self.load(position, to) {
                 // The unreadable part may belong to another record.
-                Err(error) if error.is_unreadable() => segments.read(position, len),
+                Err(error) if error.is_unreadable() => {
+                    segments.read(position, len).map(|bytes| (position, bytes))
+                }
                 read => read,
             };
-            self.fetched = match bytes {
+            self.fetched = match fetched {
                 Err(error) if error.is_unreadable() => return Ok(None),
-                bytes => (position, bytes?),
+                fetched => fetched?,
             };
             if !self.is_fresh(position) {
                 // The processor then waits for all of them at once.
@@ -197,6 +224,35 @@ impl<'a> VerifiedRead<'a> {
         }
         let at = (position - self.fetched.0) as usize;
         Ok(Some(self.fetched.1.slice(at..at + len)))
+    }
+
+    /// Bytes of the log that include those between two positions, and where they begin.
+    fn load(&mut self, from: u64, to: u64) -> Result<(u64, Bytes), DiskError> {
+        let (state, len) = (self.state, (to - from) as usize);
+        let segments = &*state.segments;
+        self.has_sound_pages = false;
+        if self.is_fresh(from) {
+            return Ok((from, segments.read(from, len)?));
+        } else if let Some(bytes) = segments.read_cached(from, len)? {
+            return Ok((from, bytes));
+        }
+        match self.place {
+            Some((_, offset)) if offset < self.asked_to => {}
+            Some((queue, offset)) => self.asked_to = state.cold_reads.ask_ahead(segments, queue, offset),
+            // Lookups in different pages count as different readers.
+            None => state.cold_reads.ask(segments, from..to, from / PAGE_BYTES),
+        }
+        let start = segments.segment_start(from);
+        let from = start.max(from / PAGE_BYTES * PAGE_BYTES);
+        // A copy must not reach beyond what is visible: a later fetch may use it.
+        let to = to
+            .next_multiple_of(PAGE_BYTES)
+            .min(start + segments.segment_bytes())
+            .min(state.applied())
+            .max(to);
+        let pages = segments.read_exactly(from, (to - from) as usize)?;
+        self.has_sound_pages = !segments.is_only_copy() && state.page_checksums.vouch_for(from, &pages);
+        Ok((from, pages))
     }
 
     /// Has the processor load the first bytes of a unit's record in the background, if they were fetched.
@@ -224,7 +280,7 @@ impl<'a> VerifiedRead<'a> {
         }
     }
 
-    /// Checks the `len` bytes at a visible position, which are absent if the disk cannot read them. Fails at a damaged entry that
+    /// Checks the `len` bytes just fetched at a position, which are absent if the disk cannot read them. Fails at a damaged entry that
     /// another replica has.
     pub(super) fn examine<'b>(
         &mut self,
@@ -234,8 +290,8 @@ impl<'a> VerifiedRead<'a> {
     ) -> Result<Finding<'b>, StoreError> {
         let segments = &*self.state.segments;
         let record = bytes.and_then(Record::parse).filter(|record| record.bytes.len() == len);
-        if planted(Bug::ReadUnverified)
-            && let Some(record) = record
+        if let Some(record) = record
+            && (planted(Bug::ReadUnverified) || (self.has_sound_pages && record.physical_offset == position))
         {
             return Ok(Finding::Sound(record));
         }

@@ -58,6 +58,7 @@ impl<'a> VerifiedQueue<'a> {
         out: &mut Vec<ConsumeQueueUnit>,
     ) -> Result<(), StoreError> {
         self.queue.units(offset, count, out)?;
+        self.read.place = Some((self.queue, offset));
         self.in_memory_from = self.queue.written_to();
         Ok(())
     }
@@ -81,26 +82,27 @@ impl<'a> VerifiedQueue<'a> {
         if offset >= self.in_memory_from || planted(Bug::UnitsTrusted) {
             return true;
         }
-        let bytes = self.fetch(units).ok().flatten();
+        let bytes = self.fetch(offset, units).ok().flatten();
         bytes.as_deref().and_then(Record::parse).is_some_and(|record| {
             record.queue_offset == offset && self.is_of_queue(&record) && self.has_tags(&record, &units[0])
         })
     }
 
-    fn fetch(&mut self, units: &[ConsumeQueueUnit]) -> Result<Option<Bytes>, StoreError> {
+    fn fetch(&mut self, offset: u64, units: &[ConsumeQueueUnit]) -> Result<Option<Bytes>, StoreError> {
         let unit = &units[0];
         // A queue is extended a moment before the log counts as applied.
         let is_beyond = unit.end() > self.state.applied() && unit.end() > self.queue.log_end();
         if is_beyond || u64::from(unit.bytes) > RECORD_BYTES_MAX {
             return Err(self.queue.damaged());
         }
+        self.read.place = self.read.place.map(|(queue, _)| (queue, offset));
         self.read.fetch(unit.physical_offset, unit.bytes as usize, &units[1..])
     }
 
     fn read_message(&mut self, offset: u64, units: &[ConsumeQueueUnit]) -> Result<Met, StoreError> {
         let (unit, position) = (&units[0], units[0].physical_offset);
         let is_known = offset >= self.in_memory_from.max(self.queue.known_from());
-        let bytes = match self.fetch(units)? {
+        let bytes = match self.fetch(offset, units)? {
             Some(bytes) if is_known && self.read.is_fresh(position) => return Ok(Met::Message(bytes)),
             bytes => bytes,
         };

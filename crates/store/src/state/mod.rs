@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use self::counters::Counters;
 use self::shown_offsets::ShownOffsets;
 use crate::commit_log::store_times::{ADJUSTED_MS, SetBack, SetBacks};
-use crate::commit_log::{Entries, GroupCommit};
+use crate::commit_log::{Entries, GroupCommit, PageChecksums};
 use crate::config::{FlushDiskType, ReadLimits, StoreConfig};
 use crate::consume_queue::{ConsumeQueue, QueueEnd, QueueTable};
 use crate::error::StoreError;
@@ -21,6 +21,7 @@ use crate::hooks::Hooks;
 use crate::index::KeyIndex;
 use crate::light::LightQueues;
 use crate::maintenance::retention::RetentionConfig;
+use crate::read::cold_reads::ColdReads;
 use crate::read::lookup::FirstMessage;
 use crate::read::verified::RecentEnds;
 
@@ -41,6 +42,8 @@ pub(crate) struct StoreState {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) segments: Arc<Segments>,
     pub(crate) entries: Entries,
+    pub(crate) page_checksums: PageChecksums,
+    pub(crate) cold_reads: ColdReads,
     pub(crate) recent_ends: Mutex<RecentEnds>,
     pub(crate) queues: Arc<QueueTable>,
     pub(crate) light: LightQueues,
@@ -109,6 +112,8 @@ impl StoreState {
             unseen: Mutex::default(),
             trimmed_to: AtomicU64::new(segments.start()),
             entries: Entries::new(&segments),
+            page_checksums: PageChecksums::new(Arc::clone(&disk), Arc::clone(&segments), &config.root),
+            cold_reads: ColdReads::default(),
             recent_ends: Mutex::default(),
             config,
             disk,

@@ -1,6 +1,7 @@
 //! The store through its facade, on a disk that forgets and fails: what is promised, kept.
 
 mod appending;
+mod cold_reads;
 mod crashing;
 mod damaged_files;
 mod failing_disk;

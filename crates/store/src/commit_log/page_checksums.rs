@@ -1,0 +1,134 @@
+//! A checksum for each page of a Raft group's log, so that a read from the disk checks a record without the rest of its entry.
+//!
+//! The files are a cache, and are never synced: where a checksum is missing or differs, the entry decides. Always true: records
+//! go into a checksum only as they are applied, when the log has just written or checked them.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crc_fast::{CrcAlgorithm, Digest};
+use disk::{Disk, OpenHow, Segments};
+use parking_lot::Mutex;
+
+/// So many bytes of the log have one checksum.
+pub(crate) const PAGE_BYTES: u64 = 4 << 10;
+const CRC: CrcAlgorithm = CrcAlgorithm::Crc32Iscsi;
+const CRC_BYTES: u64 = 4;
+/// The checksums of so much of the log are written together, and fill a page.
+const WRITTEN_BYTES: u64 = PAGE_BYTES / CRC_BYTES * PAGE_BYTES;
+/// A file has the checksums of so much of the log, big-endian. Its name is the first position.
+const FILE_BYTES: u64 = 64 * WRITTEN_BYTES;
+/// Headers and changes of tables lie between the records. If they are longer, their pages get no checksums.
+const GAP_BYTES_MAX: u64 = 64 << 10;
+
+/// The checksums of one log.
+#[derive(Debug)]
+pub(crate) struct PageChecksums {
+    disk: Arc<dyn Disk>,
+    segments: Arc<Segments>,
+    directory: PathBuf,
+    run: Mutex<Option<Run>>,
+}
+
+/// A part of the log that was added without a break.
+#[derive(Debug)]
+struct Run {
+    end: u64,
+    /// The running checksum of the page that holds `end`. That of a first, partial page matches no page.
+    state: u64,
+    /// The checksums of the pages before that one, as far as they are not written.
+    unwritten: Vec<u8>,
+}
+
+impl PageChecksums {
+    pub(crate) fn new(disk: Arc<dyn Disk>, segments: Arc<Segments>, root: &Path) -> Self {
+        Self { disk, segments, directory: root.join("checksums"), run: Mutex::default() }
+    }
+
+    /// Adds the records of the next entry that has any.
+    pub(crate) fn add(&self, position: u64, records: &[u8]) {
+        let mut run = self.run.lock();
+        let gap = run.as_ref().and_then(|run| {
+            let len = position.checked_sub(run.end).filter(|len| *len <= GAP_BYTES_MAX)?;
+            // The log has just read these bytes through the same map, so this takes no system call.
+            self.segments.read(run.end, len as usize).ok()
+        });
+        if let Some(mut ended) = run.take_if(|_| gap.is_none()) {
+            self.write(&mut ended);
+        }
+        let run = run.get_or_insert_with(|| Run {
+            end: position,
+            state: Digest::new(CRC).get_state(),
+            unwritten: Vec::new(),
+        });
+        self.extend(run, &gap.unwrap_or_default());
+        self.extend(run, records);
+    }
+
+    /// Notes that records become visible which are not added.
+    pub(crate) fn interrupt(&self) {
+        *self.run.lock() = None;
+    }
+
+    /// Whether these are the bytes of the whole pages from a position on.
+    pub(crate) fn vouch_for(&self, position: u64, pages: &[u8]) -> bool {
+        let (path, at) = self.place_of(position);
+        let Ok(file) = self.disk.open(&path, OpenHow::Read) else { return false };
+        let pages = pages.chunks(PAGE_BYTES as usize);
+        let mut known = vec![0; pages.len() * CRC_BYTES as usize];
+        file.will_read(at, known.len());
+        file.read_at(at, &mut known).is_ok_and(|read| read == known.len())
+            && pages.flat_map(|page| (crc_fast::checksum(CRC, page) as u32).to_be_bytes()).eq(known)
+    }
+
+    fn extend(&self, run: &mut Run, mut bytes: &[u8]) {
+        let mut digest = Digest::new_with_init_state(CRC, run.state);
+        while !bytes.is_empty() {
+            let (part, rest) = bytes.split_at(bytes.len().min((PAGE_BYTES - run.end % PAGE_BYTES) as usize));
+            digest.update(part);
+            (run.end, bytes) = (run.end + part.len() as u64, rest);
+            if run.end.is_multiple_of(PAGE_BYTES) {
+                run.unwritten.extend((digest.finalize() as u32).to_be_bytes());
+                digest = Digest::new(CRC);
+            }
+            if run.end.is_multiple_of(WRITTEN_BYTES) {
+                self.write(run);
+            }
+        }
+        run.state = digest.get_state();
+    }
+
+    fn write(&self, run: &mut Run) {
+        let (path, at) = self.place_of(run.end - run.unwritten.len() as u64 / CRC_BYTES * PAGE_BYTES);
+        let write = || -> io::Result<()> {
+            if !self.disk.exists(&path) {
+                self.disk.make_dirs(&self.directory)?;
+                self.remove_expired()?;
+            }
+            self.disk.open(&path, OpenHow::Create)?.write_at(at, &run.unwritten)
+        };
+        if !run.unwritten.is_empty()
+            && let Err(error) = write()
+        {
+            tracing::debug!(%error, path = %path.display(), "cannot save the checksums of pages");
+        }
+        run.unwritten.clear();
+    }
+
+    fn remove_expired(&self) -> io::Result<()> {
+        let first = self.segments.start() / FILE_BYTES * FILE_BYTES;
+        for file in self.disk.list(&self.directory)? {
+            if file.name.parse::<u64>().is_ok_and(|start| start < first) {
+                self.disk.remove(&self.directory.join(file.name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The file with the checksum of the page that holds a position, and its place there.
+    fn place_of(&self, position: u64) -> (PathBuf, u64) {
+        let inside = position % FILE_BYTES;
+        (self.directory.join(format!("{:020}", position - inside)), inside / PAGE_BYTES * CRC_BYTES)
+    }
+}

@@ -1,0 +1,145 @@
+//! What the machine's disk is asked for when a backlog has left the page cache.
+
+use std::io::IoSlice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::{Disk, OpenHow, RealDisk, Segments};
+use protocol::message::{ENTRY_HEADER_BYTES, patch_record};
+use runtime::Runtime;
+use store::{Hooks, MessageStore, NoListener, StoreConfig, StoreError};
+use tempfile::TempDir;
+
+use crate::modes::entry_header;
+use crate::rig::{record, request};
+
+const SEGMENT_BYTES: u64 = 16 << 20;
+const PAGE_BYTES: u64 = 4 << 10;
+/// Each entry has one record of each queue.
+const QUEUES: u32 = 100;
+const ENTRIES: u64 = 64;
+
+/// A replica's store.
+struct Backlog {
+    store: Arc<MessageStore>,
+    segments: Arc<Segments>,
+    /// The records of queue 7, with their positions.
+    sent: Vec<(u64, Vec<u8>)>,
+    home: TempDir,
+}
+
+impl Backlog {
+    fn open(home: TempDir, sent: Vec<(u64, Vec<u8>)>) -> Self {
+        let disk = Arc::new(RealDisk);
+        let segments =
+            Arc::new(Segments::open(disk.clone(), home.path().join("log"), SEGMENT_BYTES).unwrap());
+        segments.offer_repair(Some(0));
+        let config = StoreConfig { maintenance_paused: true, ..StoreConfig::new(home.path()) };
+        let hooks = Hooks::new(Arc::new(NoListener), Arc::new(|_: &StoreError| {}), Runtime::simulated(1, 0));
+        let store = MessageStore::open_on(segments.clone(), config, disk, hooks).unwrap();
+        Self { store, segments, sent, home }
+    }
+
+    async fn new() -> Self {
+        let Self { store, segments, mut sent, home } = Self::open(tempfile::tempdir().unwrap(), Vec::new());
+        // Newer messages of another topic follow.
+        for (topic, offset) in (0..ENTRIES).map(|nth| ("T", nth)).chain((0..20).map(|nth| ("U", nth))) {
+            let (position, mut records) = (store.applied(), Vec::new());
+            for queue_id in 0..QUEUES {
+                let at = position + (ENTRY_HEADER_BYTES + records.len()) as u64;
+                let mut one = record(topic, queue_id, &[7; 1024], "colour\u{1}red\u{2}");
+                patch_record(&mut one, offset, at, 0);
+                records.extend_from_slice(&one);
+                sent.extend((topic == "T" && queue_id == 7).then(|| (at, one.to_vec())));
+            }
+            let header = entry_header(position, &records);
+            segments.write_at(position, &[IoSlice::new(&header), IoSlice::new(&records)]).unwrap();
+            store.apply(position + ENTRY_HEADER_BYTES as u64, &records).unwrap();
+        }
+        // Mapped pages stay in the page cache.
+        store.log_flushed(store.applied());
+        store.checkpoint().unwrap();
+        store.close().unwrap();
+        drop((store, segments));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        evict(&home);
+        Self::open(home, sent)
+    }
+
+    /// The bytes that this thread asks of the disk for some work; 0 where the kernel does not count them. It is the least of three
+    /// runs, because the first one also loads the program's code.
+    fn cost_of(&self, work: impl Fn()) -> u64 {
+        let asked = || -> u64 {
+            let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+            counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(0)
+        };
+        let run = |_| {
+            evict(&self.home);
+            let before = asked();
+            work();
+            asked() - before
+        };
+        (0..3).map(run).min().unwrap()
+    }
+
+    fn pull_all(&self) {
+        let mut found = Vec::new();
+        while found.len() < self.sent.len() {
+            let read = self.store.read(&request("T", 7, found.len() as u64)).unwrap();
+            assert!(read.count > 0);
+            found.extend(read.slices);
+        }
+        assert!(found.iter().zip(&self.sent).all(|(found, (_, sent))| found[..] == sent[..]));
+    }
+}
+
+fn evict(home: &TempDir) {
+    let file = RealDisk.open(&home.path().join("log/00000000000000000000"), OpenHow::Write).unwrap();
+    file.sync_data().unwrap();
+    file.evict(0, SEGMENT_BYTES as usize);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sparse_read_asks_the_disk_for_little_more_than_the_pages_of_its_records() {
+    let backlog = Backlog::new().await;
+    let pages = backlog
+        .sent
+        .iter()
+        .map(|(at, record)| (at + record.len() as u64).div_ceil(PAGE_BYTES) - at / PAGE_BYTES);
+    let floor = pages.sum::<u64>() * PAGE_BYTES;
+    let pulls = backlog.cost_of(|| backlog.pull_all());
+    let lookups = backlog.cost_of(|| {
+        for (at, record) in backlog.sent.iter().step_by(2) {
+            assert_eq!(backlog.store.message_at(*at).unwrap().unwrap()[..], record[..]);
+        }
+    });
+    assert!(pulls.max(2 * lookups) <= floor * 3 / 2);
+    // A read that has left its bytes in the page cache makes the next one cheaper.
+    let scrub = || drop(backlog.segments.read_once(0, 8 << 20).unwrap());
+    let both = backlog.cost_of(|| (0..2).for_each(|_| scrub()));
+    assert!(both >= backlog.cost_of(scrub) * 3 / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_from_the_disk_notices_a_damaged_property() {
+    let backlog = Backlog::new().await;
+    let (at, record) = &backlog.sent[5];
+    backlog.segments.write_at(at + record.len() as u64 - 2, &[IoSlice::new(b"x")]).unwrap();
+    evict(&backlog.home);
+    assert_eq!(backlog.store.read(&request("T", 7, 0)).unwrap().count, 5);
+    assert!(matches!(backlog.store.read(&request("T", 7, 5)), Err(StoreError::RepairPending { .. })));
+    assert!(matches!(backlog.store.message_at(*at), Err(StoreError::RepairPending { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_or_missing_checksums_of_pages_fail_no_read() {
+    let backlog = Backlog::new().await;
+    let path = backlog.home.path().join("checksums/00000000000000000000");
+    std::fs::write(&path, [1; 5_000]).unwrap();
+    evict(&backlog.home);
+    backlog.pull_all();
+    std::fs::remove_file(path).unwrap();
+    evict(&backlog.home);
+    backlog.pull_all();
+    assert_eq!(backlog.segments.take_repair_request(), None);
+}
