@@ -61,6 +61,8 @@ pub struct RaftLogConfig {
     pub waiting_bytes_max: usize,
     /// The pause between two scrubs of the whole log. Default one hour.
     pub scrub_interval: Duration,
+    /// How fast the scrub reads. Default 4 MiB a second.
+    pub scrub_bytes_per_second: u64,
     /// Where a classic store's records end: the log begins there. 0 for an empty store; later starts ignore it.
     pub prefix_end: u64,
     /// How the records before `prefix_end` are checked, on every member. Without it they are neither checked nor repaired.
@@ -108,6 +110,7 @@ impl RaftLogConfig {
             proposal_bytes_max: PROPOSAL_BYTES_MAX,
             waiting_max: 20_000,
             waiting_bytes_max: 64 * 1024 * 1024,
+            scrub_bytes_per_second: 4 << 20,
             scrub_interval: Duration::from_secs(3600),
             prefix_end: 0,
             is_record: None,

@@ -195,7 +195,13 @@ pub(crate) async fn start(parts: Parts) -> Result<Started, LogError> {
     spawn(batcher.clone().run(raft.clone()));
     offer_repair(&replica);
     spawn(repair.clone().run(replica.clone()));
-    spawn(scrub::run(replica.clone(), repair, scrubbed, config.scrub_interval));
+    spawn(scrub::run(
+        replica.clone(),
+        repair,
+        scrubbed,
+        config.scrub_interval,
+        config.scrub_bytes_per_second,
+    ));
     spawn(pacemaker::run(raft.clone(), replica.clone(), config.heartbeat, config.election_min));
     spawn(log_loss_check::run(replica.clone(), caller.clone()));
     spawn(retirement::run(replica.clone(), caller.clone()));

@@ -39,6 +39,8 @@ daemon::settings! {
         /// Highest group version that this replica accepts, to keep a rollback to an earlier release possible; 0 means
         /// no limit.
         group_version_max: u32 = 0, "raftGroupVersionMax";
+        /// Rate at which the process reads its logs to find corrupt entries, in bytes per second. Its brokers get equal shares.
+        scrub_bytes_per_second: u64 = 6 << 20, "raftScrubBytesPerSecond" in 65_536..=1 << 30;
     }
 }
 

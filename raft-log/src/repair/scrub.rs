@@ -15,9 +15,8 @@ use crate::storage::log::position_of;
 use crate::storage::recovery::Start;
 use crate::storage::slot_file::SlotFile;
 
-/// How much is read at a time, and the pause after it: 16 MiB a second, which no disk feels.
-const STEP_BYTES: u64 = 4 * 1024 * 1024;
-const PAUSE: Duration = Duration::from_millis(250);
+/// How much is read at a time. A sync may have to wait for it.
+const STEP_BYTES: u64 = 1024 * 1024;
 
 /// How far the pass has come, in a file of its own. Without the file each start begins a new pass.
 pub(crate) struct Cursor {
@@ -48,9 +47,10 @@ pub(crate) async fn run(
     repair: Arc<OnlineRepair>,
     mut cursor: Cursor,
     interval: Duration,
+    bytes_per_second: u64,
 ) {
     loop {
-        match finish_pass(&replica, &repair, &mut cursor).await {
+        match finish_pass(&replica, &repair, &mut cursor, bytes_per_second).await {
             Ok(()) => cursor.set(0),
             Err(error) => tracing::warn!(%error, "the scrub of the log did not finish"),
         }
@@ -59,7 +59,12 @@ pub(crate) async fn run(
 }
 
 /// Reads on to the end of what is committed and durable.
-async fn finish_pass(replica: &Replica, repair: &OnlineRepair, cursor: &mut Cursor) -> Result<(), LogError> {
+async fn finish_pass(
+    replica: &Replica,
+    repair: &OnlineRepair,
+    cursor: &mut Cursor,
+    bytes_per_second: u64,
+) -> Result<(), LogError> {
     let mut here = Start::at(cursor.position);
     loop {
         let pieces = replica.pieces();
@@ -69,7 +74,10 @@ async fn finish_pass(replica: &Replica, repair: &OnlineRepair, cursor: &mut Curs
         }
         let limit = committed_end(replica).min(replica.log.durable()).min(pieces.segments.end());
         let to = limit.min(here.position + STEP_BYTES);
-        here = replica.runtime.blocking(move || pieces.pass(here, to)).await?;
+        let from = here.position;
+        here = replica.runtime.blocking(move || pieces.pass_once(here, to)).await?;
+        // The last entry of a step may be larger than a step. Only a filler, which is not read, is much larger.
+        let read = (here.position - from).clamp(STEP_BYTES, 8 * STEP_BYTES);
         if here.position < to {
             // The repair checks the rest of the segment, logs what it cannot repair, and tries that again. It needs the entry before:
             // a segment of another group is sound in itself.
@@ -80,6 +88,6 @@ async fn finish_pass(replica: &Replica, repair: &OnlineRepair, cursor: &mut Curs
             return Ok(());
         }
         cursor.set(here.position);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(Duration::from_millis(read * 1_000 / bytes_per_second.max(1))).await;
     }
 }

@@ -111,6 +111,38 @@ impl Pieces {
         Ok(here)
     }
 
+    /// The same for a short walk, which leaves the page cache to other readers.
+    pub(crate) fn pass_once(&self, mut here: Start, to: u64) -> Result<Start, LogError> {
+        let mut rest = Bytes::new();
+        while here.position < to
+            && let Some(piece) = self.take_piece(&mut rest, here, to)
+        {
+            here = piece.next;
+            if here.position >= self.segment_end(piece.position) {
+                rest.clear();
+            }
+        }
+        // This tells damage from an error.
+        self.pass(here, to)
+    }
+
+    /// Takes the next piece from the bytes that were read ahead. If they are too few, reads on to `to` at least.
+    fn take_piece(&self, rest: &mut Bytes, here: Start, to: u64) -> Option<Piece> {
+        let position = here.position;
+        let fill = |rest: &mut Bytes, len: usize| {
+            if rest.len() < len {
+                let wanted = len.max((to.min(self.segment_end(position)) - position) as usize);
+                let more = self.segments.read_once(position + rest.len() as u64, wanted - rest.len()).ok()?;
+                *rest = if rest.is_empty() { more } else { [&rest[..], &more[..]].concat().into() };
+            }
+            Some(())
+        };
+        fill(rest, FILLER_BYTES)?;
+        let len = self.claimed(&rest[..FILLER_BYTES], position)?;
+        fill(rest, len)?;
+        self.check(rest.split_to(len), here)
+    }
+
     /// The first sound entry that begins between two positions. An entry names its position under its checksum, so the old
     /// content of a file that release 0.4.0 has reused has none.
     pub(crate) fn find_entry(&self, from: u64, to: u64) -> Result<Option<EntryHeader>, LogError> {

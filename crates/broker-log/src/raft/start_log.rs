@@ -188,6 +188,8 @@ impl<'a> LogParts<'a> {
             is_record: Some(is_record),
             version_max: version_max(keys).0,
             flush_interval: self.config.store.flush_interval.duration(),
+            scrub_bytes_per_second: keys.scrub_bytes_per_second
+                / self.config.brokers_in_process.max(1) as u64,
             heartbeat: keys.heartbeat.duration(),
             election_min: keys.election_min.duration(),
             election_max: keys.election_max.duration(),
