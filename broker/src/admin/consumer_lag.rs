@@ -13,6 +13,7 @@ use protocol::header::{
 use protocol::{RequestCode, own_fields};
 
 use super::lite_lag;
+use super::store_times::StoreTimes;
 use super::subscriber::Subscriber;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
@@ -57,11 +58,13 @@ fn of_group(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
     }
     let mut stats = ConsumeStats::default();
     let mut room = Room::default();
+    let times = StoreTimes::new(&parts.store);
     for topic in topics {
         let Some(topic) = parts.topic_writer.find(&topic) else { continue };
         room.take(&topic)?;
-        add_topic(parts, request, &header.consumer_group, &topic, &mut stats)?;
+        add_topic(parts, request, &header.consumer_group, &topic, &times, &mut stats)?;
     }
+    times.finish(request)?;
     Ok(success().with_body(stats.encode()))
 }
 
@@ -82,6 +85,7 @@ fn add_topic(
     request: &Request,
     group: &str,
     topic: &Topic,
+    times: &StoreTimes<'_>,
     stats: &mut ConsumeStats,
 ) -> Result<(), BrokerError> {
     let subscriber = Subscriber::new(parts, group, topic.name());
@@ -99,7 +103,7 @@ fn add_topic(
         let mut offset = OffsetWrapper {
             broker_offset: position.max,
             consumer_offset,
-            last_timestamp: consumed_time(parts, topic.name(), queue, consumer_offset)?,
+            last_timestamp: consumed_time(times, topic.name(), queue, consumer_offset)?,
             pull_offset: position.fetched.unwrap_or(0).max(consumer_offset),
             acknowledged: Some(position.acknowledged - included).filter(|count| *count > 0),
             ..OffsetWrapper::default()
@@ -129,16 +133,16 @@ fn lite_sums(parts: &BrokerParts, group: &str) -> OffsetWrapper {
     }
 }
 
-/// The store time of the last consumed message; 0 when there is none, or it is deleted.
+/// The store time of the last consumed message; 0 when there is none, or it is deleted or out of reach.
 fn consumed_time(
-    parts: &BrokerParts,
+    times: &StoreTimes<'_>,
     topic: &str,
     queue: u32,
     consumer_offset: i64,
 ) -> Result<i64, BrokerError> {
     let last = u64::try_from(consumer_offset).ok().and_then(|offset| offset.checked_sub(1));
     match last {
-        Some(last) => Ok(parts.store.store_time(topic, queue, last)?.unwrap_or(0)),
+        Some(last) => Ok(times.at(topic, queue, last)?.unwrap_or(0)),
         None => Ok(0),
     }
 }
@@ -151,6 +155,7 @@ fn of_broker(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         ..ConsumeStatsList::default()
     };
     let mut room = Room::default();
+    let times = StoreTimes::new(&parts.store);
     let groups = parts.groups.read().names();
     for group in groups {
         let mut list = Vec::new();
@@ -161,7 +166,7 @@ fn of_broker(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
             };
             room.take(&topic)?;
             let mut stats = ConsumeStats::default();
-            add_topic(parts, request, &group, &topic, &mut stats)?;
+            add_topic(parts, request, &group, &topic, &times, &mut stats)?;
             for offset in stats.offset_table.values() {
                 body.total_diff += offset.lag();
                 body.total_inflight_diff += offset.in_flight();
@@ -170,6 +175,7 @@ fn of_broker(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         }
         body.consume_stats_list.push(BTreeMap::from([(group, list)]));
     }
+    times.finish(request)?;
     Ok(success().with_body(body.encode()))
 }
 
@@ -189,8 +195,7 @@ fn time_span(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         let is_empty = max <= min;
         let consumed = parts.offsets.get(&header.group, topic.name(), queue).unwrap_or(0).max(0);
         let (min_time, max_time) = if is_empty { (-1, -1) } else { (time_at(min)?, time_at(max - 1)?) };
-        let consume_time =
-            if consumed > 0 { consumed_time(parts, topic.name(), queue, consumed)? } else { min_time };
+        let consume_time = if consumed > 0 { time_at(unsigned(consumed) - 1)?.max(0) } else { min_time };
         let next = unsigned(consumed).max(min);
         let delay_time = if next < max { (parts.runtime.unix_ms() - time_at(next)?).max(0) } else { 0 };
         spans.push(QueueTimeSpan {

@@ -16,6 +16,7 @@ mod raft;
 mod runtime_info;
 mod shared_config;
 mod statistics;
+mod store_times;
 pub(crate) mod subscriber;
 mod topics;
 

@@ -1,5 +1,6 @@
 //! Statistics of topics and of the broker.
 
+use super::store_times::StoreTimes;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::{Answer, Request, signed, signed_id, success};
@@ -16,11 +17,12 @@ pub(super) fn topic_stats(parts: &Arc<BrokerParts>, request: &Request) -> Answer
     let topic =
         topic.ok_or_else(|| BrokerError::AdminTopicUnknown { topic: header.topic.as_str().to_owned() })?;
     let mut offset_table = BTreeMap::new();
+    let times = StoreTimes::new(&parts.store);
     for queue in 0..topic.queues() {
         let (min, max) =
             (parts.store.min_offset(topic.name(), queue), parts.store.show_max_offset(topic.name(), queue)?);
         let last = match max.checked_sub(1).filter(|last| *last >= min) {
-            Some(last) => parts.store.store_time(topic.name(), queue, last)?.unwrap_or(0),
+            Some(last) => times.at(topic.name(), queue, last)?.unwrap_or(0),
             None => 0,
         };
         let offset =
@@ -28,6 +30,7 @@ pub(super) fn topic_stats(parts: &Arc<BrokerParts>, request: &Request) -> Answer
         offset_table
             .insert(MessageQueue::new(topic.name(), &*parts.identity.broker, signed_id(queue)), offset);
     }
+    times.finish(request)?;
     let puts = parts.stats.by_name.find(StatName::TopicPutNums, topic.name());
     let topic_put_tps = puts.map_or(0.0, |item| item.windows().minute.per_second);
     Ok(success().with_body(TopicStatsTable { offset_table, topic_put_tps }.encode()))

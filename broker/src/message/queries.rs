@@ -66,18 +66,19 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
     };
     let mut found = read_in(&queries.workers, request.caller.number(), locally).await?;
     let room = if is_unique && !found.messages.is_empty() { 0 } else { count_max - found.messages.len() };
+    let mut failure = None;
     if room > 0 {
         let (tiered, before) = (Arc::clone(&queries.tiered), queries.store.commit_log_min());
         let older = async move { tiered.query(&query_of(&header, room), before).await };
-        let older = match queries.tiered.bucket() {
+        let (older, error) = match queries.tiered.bucket() {
             Some((_, threads)) => threads.run(older).await,
             None => older.await,
         };
-        // What the local log has is worth a response without the rest.
-        found.messages.extend(if found.messages.is_empty() { older? } else { older.unwrap_or_default() });
+        found.messages.extend(older);
+        failure = error;
     }
     if found.messages.is_empty() {
-        return Err(BrokerError::QueryEmpty);
+        return Err(failure.map_or(BrokerError::QueryEmpty, BrokerError::from));
     }
     let mut body = BytesMut::new();
     for message in &found.messages {
@@ -90,7 +91,10 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
         index_last_update_timestamp: found.index_timestamp,
         index_last_update_phyoffset: signed(found.index_offset),
     };
-    Ok(success().with_header(&header).with_body(body.freeze()))
+    // What was found is worth a response without the rest.
+    let mut response = success();
+    response.remark = failure.map(|error| format!("the result is partial: {error}"));
+    Ok(response.with_header(&header).with_body(body.freeze()))
 }
 
 fn query_of(header: &QueryMessageRequestHeader, count_max: usize) -> KeyQuery<'_> {

@@ -22,7 +22,7 @@ impl Dispatch {
             command.ext_fields.insert(auth::ACCESS_KEY, caller.user());
         }
         let (number, waits) = (caller.number(), Waits::begin(&mut caller));
-        let request = Request { command, caller, guard: self.parts.guard.clone() };
+        let request = Request { command, caller, guard: self.parts.guard.clone(), repeats: 0 };
         let row = self.parts.table.find(request.command.code);
         let gives = row.is_some_and(|row| row.take_back.is_some());
         let given = gives.then(|| Arc::new(Given { dispatch: self.clone(), request: request.clone() }));
@@ -89,7 +89,12 @@ impl Given {
         let take_back = dispatch.parts.table.find(request.command.code).and_then(|row| row.take_back);
         for command in take_back.map(|take_back| take_back(request, answer)).unwrap_or_default() {
             // The client was admitted to the whole request, so nothing is checked again.
-            dispatch.serve_admitted(Request { command, caller: request.caller.clone(), guard: None });
+            dispatch.serve_admitted(Request {
+                command,
+                caller: request.caller.clone(),
+                guard: None,
+                repeats: 0,
+            });
         }
     }
 }

@@ -208,24 +208,28 @@ impl Dispatch {
                     reply.answer(answer);
                 }));
             }
-            Run::Worker(_) => self.run_on_worker((request, reply), audit, DOWNLOADS_MAX),
+            Run::Worker(_) => self.run_on_worker((request, reply), audit),
         }
     }
 
-    /// A handler that needs bytes from the object store runs again when they are here, so many times at most.
-    fn run_on_worker(&self, (request, reply): (Request, Reply), audit: Option<AuditLine>, downloads: u8) {
+    /// A handler that needs bytes from the object store runs again when they are here, `DOWNLOADS_MAX` times at most.
+    fn run_on_worker(&self, (request, reply): (Request, Reply), audit: Option<AuditLine>) {
         let (owner, bytes, dispatch) = (request.caller.number(), request.bytes(), self.clone());
         let refused = self.parts.workers.try_do(owner, bytes, (request, reply), move |(request, reply)| {
             let row = dispatch.parts.table.find(request.command.code);
             let Some(Row { run: Run::Worker(handler), .. }) = row else { return };
             let answer = handler(&request);
-            if let Some(download) =
-                answer.as_ref().err().and_then(BrokerError::download).filter(|_| downloads > 0)
+            if let Some(download) = answer
+                .as_ref()
+                .err()
+                .and_then(BrokerError::download)
+                .filter(|_| request.repeats < DOWNLOADS_MAX)
             {
+                let request = Request { repeats: request.repeats + 1, ..request };
                 let (ended, there) = (download.ended(), dispatch.clone());
                 dispatch.runtime.spawn(of_process(async move {
                     ended.await;
-                    there.run_on_worker((request, reply), audit, downloads - 1);
+                    there.run_on_worker((request, reply), audit);
                 }));
                 return;
             }

@@ -186,7 +186,7 @@ impl Dispatch {
             (Ok(caller), None) => (caller, None),
             (Err(error), _) => (Caller::new(Arc::clone(connection) as _, ""), Some(error)),
         };
-        let request = Request { command, caller, guard: self.parts.guard.clone() };
+        let request = Request { command, caller, guard: self.parts.guard.clone(), repeats: 0 };
         let reply = Reply::over(connection, &request);
         match refusal {
             None => self.serve(request, reply),

@@ -38,7 +38,7 @@ impl Handler for Dispatch {
             if arrival != Arrival::InTime {
                 command.ext_fields.insert(own_fields::MAY_BE_OLD, "true");
             }
-            let request = Request { command, caller, guard: self.parts.guard.clone() };
+            let request = Request { command, caller, guard: self.parts.guard.clone(), repeats: 0 };
             let reply = Reply::over(connection, &request);
             if arrival == Arrival::TooLate && !reply.is_oneway() {
                 reply.answer(Err(LogError::Busy.into()));

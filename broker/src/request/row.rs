@@ -22,6 +22,8 @@ pub(crate) struct Request {
     pub(crate) caller: Caller,
     /// Decides what the client may do. A broker without authentication has none.
     pub(crate) guard: Option<Arc<dyn Guard>>,
+    /// How often a worker has run it before, and then waited for a download.
+    pub(crate) repeats: u8,
 }
 
 impl Request {

@@ -6,9 +6,11 @@ use std::time::Duration;
 use broker::Broker;
 use bucket::Fault;
 use protocol::RequestCode;
+use protocol::body::{Body, ConsumeStats};
 use protocol::header::{
-    ConsumerSendMsgBackRequestHeader, PullMessageRequestHeader, QueryMessageRequestHeader,
-    SearchOffsetRequestHeader, SearchOffsetResponseHeader, ViewMessageRequestHeader,
+    ConsumerSendMsgBackRequestHeader, GetConsumeStatsRequestHeader, PullMessageRequestHeader,
+    QueryMessageRequestHeader, SearchOffsetRequestHeader, SearchOffsetResponseHeader,
+    UpdateConsumerOffsetRequestHeader, ViewMessageRequestHeader,
 };
 use tokio::time::Instant;
 
@@ -354,4 +356,36 @@ async fn the_first_old_message_takes_one_request_and_the_rest_is_read_ahead() {
     assert!(began.elapsed() < objects * latency / 4, "{:?} for {objects} objects", began.elapsed());
     pass(10 * SECOND).await;
     assert_eq!(broker.parts().tiered_status().unwrap().cache_bytes, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lag_is_shown_while_the_bucket_is_down_and_a_query_says_that_it_is_partial() {
+    let (world, _broker, client) = with_history().await;
+    let commit = UpdateConsumerOffsetRequestHeader {
+        consumer_group: "G".into(),
+        topic: "TopicA".into(),
+        commit_offset: 7,
+        ..Default::default()
+    };
+    client.pull("G", "TopicA", 0, 204).await;
+    assert_eq!(client.ask(RequestCode::UpdateConsumerOffset, &commit).await.code, 0);
+    pass(10 * SECOND).await;
+    world.disk.remove_dir_all(Path::new("/store/tiered")).unwrap();
+    let of_group = GetConsumeStatsRequestHeader { consumer_group: "G".into(), ..Default::default() };
+    let (topic, key) = ("TopicA".into(), "all".into());
+    let query =
+        QueryMessageRequestHeader { topic, key, max_num: 9, begin_timestamp: 0, end_timestamp: i64::MAX };
+    for (fault, found) in [(Some(Fault::Down), 5), (Some(Fault::Busy), 5), (None, 9)] {
+        world.bucket.set_fault(fault);
+        let began = Instant::now();
+        let stats =
+            ConsumeStats::decode(&client.ask(RequestCode::GetConsumeStats, &of_group).await.body).unwrap();
+        let queue = stats.offset_table.values().next().unwrap();
+        assert_eq!((queue.lag(), queue.last_timestamp > 0), (198, fault.is_none()));
+        assert!(began.elapsed() < 2 * SECOND);
+        let answer = client.ask(RequestCode::QueryMessage, &query).await;
+        assert_eq!(messages_of(&answer.body).len(), found);
+        assert_eq!(answer.remark.is_some_and(|remark| remark.contains("partial")), fault.is_some());
+        pass(10 * SECOND).await;
+    }
 }

@@ -145,6 +145,9 @@ pub async fn query_each(
         Err(error) if error.is(ResponseCode::QueryNotFound) => return Ok(()),
         Err(error) => return Err(error),
     };
+    if let Some(remark) = answer.remark.as_deref().filter(|remark| !remark.is_empty()) {
+        crate::warn(&format!("{address}: {remark}"));
+    }
     // The index holds hashes: other keys of the same hash come along.
     let key = header.key.as_str();
     for message in decode_each(&answer.body) {

@@ -170,8 +170,9 @@ impl Link {
         let hold = hold_of(&command);
         let call = (!hold.is_zero() && self.names_clients).then(|| self.next_call.fetch_add(1, Relaxed));
         let is_pop = RequestCode::PopMessage == command.code || RequestCode::PopLiteMessage == command.code;
-        let pop = is_pop
-            .then(|| Arc::new(Request { command: command.clone(), caller: caller.clone(), guard: None }));
+        let pop = is_pop.then(|| {
+            Arc::new(Request { command: command.clone(), caller: caller.clone(), guard: None, repeats: 0 })
+        });
         if self.names_clients {
             endpoint_link::name_client(&mut command, &caller, call);
         } else {

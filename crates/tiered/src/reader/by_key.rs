@@ -20,8 +20,9 @@ const SEARCHED_WITHIN: Duration = Duration::from_secs(4);
 const PLACES_TOGETHER: usize = 2_048;
 
 impl Reader {
-    /// The messages of a query in the objects before a position, newest first. Reads the local disk.
-    pub async fn query(&self, query: &KeyQuery<'_>, before: u64) -> Result<Vec<Bytes>, StoreError> {
+    /// The messages of a query in the objects before a position, newest first, and the error that has ended the search early.
+    /// Reads the local disk.
+    pub async fn query(&self, query: &KeyQuery<'_>, before: u64) -> (Vec<Bytes>, Option<StoreError>) {
         let mut parts = self.catalog().objects.parts(0..before);
         let may_have = |first_ms: i64, last_ms: i64| first_ms <= query.end && query.begin <= last_ms;
         parts.retain(|part| match part {
@@ -52,7 +53,7 @@ impl Reader {
             Err(StoreError::Remote { reason })
         });
         found.truncate(query.count_max);
-        if found.is_empty() { outcome.map(|()| found) } else { Ok(found) }
+        (found, outcome.err())
     }
 
     fn objects_in(&self, part: &Part) -> Result<Vec<Object>, StoreError> {

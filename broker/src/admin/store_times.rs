@@ -1,0 +1,46 @@
+//! The store times that responses show beside offsets. An object store that is slow or down costs only the times.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use store::{Download, MessageStore, StoreError};
+
+use crate::request::{DOWNLOADS_MAX, Request};
+
+/// While times are downloaded, a request runs again after this pause, so many times at most. Tools give up after 3 s or more.
+const PAUSE: Duration = Duration::from_millis(100);
+const REPEATS_MAX: u8 = 15;
+const _: () = assert!(REPEATS_MAX < DOWNLOADS_MAX);
+
+/// The times of one response. Their downloads run side by side.
+pub(super) struct StoreTimes<'a> {
+    store: &'a MessageStore,
+    is_downloading: Cell<bool>,
+}
+
+impl<'a> StoreTimes<'a> {
+    pub(super) fn new(store: &'a MessageStore) -> Self {
+        Self { store, is_downloading: Cell::new(false) }
+    }
+
+    /// The store time of a message, if it is known now.
+    pub(super) fn at(&self, topic: &str, queue: u32, offset: u64) -> Result<Option<i64>, StoreError> {
+        match self.store.store_time(topic, queue, offset) {
+            Err(StoreError::Downloading(_)) => self.is_downloading.set(true),
+            Err(StoreError::Remote { .. }) => {}
+            time => return time,
+        }
+        Ok(None)
+    }
+
+    /// Has the request run again if times are missing that may come soon.
+    pub(super) fn finish(self, request: &Request) -> Result<(), StoreError> {
+        if self.is_downloading.get() && request.repeats < REPEATS_MAX {
+            return Err(StoreError::Downloading(Download::new(
+                async { tokio::time::sleep(PAUSE).await }.shared(),
+            )));
+        }
+        Ok(())
+    }
+}
