@@ -136,6 +136,10 @@ pub trait Disk: Send + Sync + Debug {
     /// Locks the file at `path` (created when missing) against every other process and against this one; `WouldBlock` when it is
     /// locked already.
     fn lock(&self, path: &Path) -> io::Result<DiskLock>;
+    /// The same for a directory that exists. `None` where directories cannot be locked.
+    fn lock_directory(&self, _path: &Path) -> io::Result<Option<DiskLock>> {
+        Ok(None)
+    }
 }
 
 /// An open file.

@@ -20,6 +20,11 @@ impl FileLock {
         let held = Self(file);
         lock(&held.0).map(|()| held)
     }
+
+    /// The same for a directory, which can have no exclusive record lock.
+    pub(crate) fn take_directory(directory: File) -> io::Result<Self> {
+        directory.flock(NonBlockingLockExclusive).map(|()| Self(directory))
+    }
 }
 
 impl Drop for FileLock {

@@ -190,6 +190,13 @@ impl Disk for RealDisk {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         FileLock::take(file).map(DiskLock::holding)
     }
+
+    fn lock_directory(&self, path: &Path) -> io::Result<Option<DiskLock>> {
+        match File::open(path).and_then(FileLock::take_directory) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
+            taken => Ok(taken.ok().map(DiskLock::holding)),
+        }
+    }
 }
 
 /// The directory that holds `path`; the current one for a bare name.

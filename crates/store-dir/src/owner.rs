@@ -43,7 +43,7 @@ impl StoreDir {
     /// Locks the store that `config` names, and reads its marks.
     pub fn lock(disk: &Arc<dyn Disk>, config: StoreConfig) -> Result<Self, Refusal> {
         let path = config.root.join(mark::LOCK);
-        let lock = disk.exists(&path).then(|| lock_file(&**disk, &path)).transpose()?;
+        let lock = disk.exists(&path).then(|| lock_store(&**disk, &config.root)).transpose()?;
         Ok(Self { facts: Box::new(Facts::read(disk, &config)), disk: Arc::clone(disk), config, lock })
     }
 
@@ -63,7 +63,7 @@ impl StoreDir {
         let (plan, root) = (decide(&facts, purpose)?, &config.root);
         let Some(mut lock) = lock else {
             disk.create_dir_all(root).map_err(failed("create", root))?;
-            let lock = Some(lock_file(&*disk, &root.join(mark::LOCK))?);
+            let lock = Some(lock_store(&*disk, root)?);
             // Another process may have come and gone since the look.
             return Self { facts: Box::new(Facts::read(&disk, &config)), disk, config, lock }.own(purpose);
         };
@@ -213,6 +213,13 @@ impl OwnedStore {
         let directory = path.parent().unwrap_or(&self.facts.root);
         self.disk.remove(&path).and_then(|()| self.disk.sync_dir(directory)).map_err(failed("remove", &path))
     }
+}
+
+/// The directory is locked too: an operator may take the lock file for a stale one, and delete it while its broker runs.
+fn lock_store(disk: &dyn Disk, root: &Path) -> Result<DiskLock, Refusal> {
+    let path = root.join(mark::LOCK);
+    let directory = disk.lock_directory(root).map_err(|_| Refusal::Locked { path: path.clone() })?;
+    Ok(DiskLock::holding((directory, lock_file(disk, &path)?)))
 }
 
 fn lock_file(disk: &dyn Disk, path: &Path) -> Result<DiskLock, Refusal> {

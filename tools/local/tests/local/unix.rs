@@ -97,3 +97,17 @@ fn every_server_refuses_a_configuration_file_without_its_option() {
         assert!(!output.status.success() && said.contains("c server.conf"), "{name}: {said}");
     }
 }
+
+#[test]
+fn deleting_the_lock_file_admits_a_second_broker_only_after_the_first_has_ended() {
+    let home = tempfile::tempdir().unwrap();
+    let (first, lock) = (Server::start(&mut command("broker", home.path())), home.path().join("store/lock"));
+    std::fs::remove_file(&lock).unwrap();
+    let mut second = Server(command("broker", home.path()).spawn().unwrap());
+    let mut lines = BufReader::new(second.0.stdout.take().unwrap()).lines();
+    assert!(!lines.any(|line| line.unwrap().contains("boot success")));
+    let said = std::io::read_to_string(second.0.stderr.take().unwrap()).unwrap();
+    assert!(said.contains("locked by another process") && !lock.exists(), "{said}");
+    drop(first);
+    Server::start(&mut command("broker", home.path())).stop();
+}
