@@ -62,6 +62,7 @@ pub fn start(target: LogTarget) -> Result<(), DaemonError> {
         LogTarget::File { directory, name, file_bytes_max, files_kept } => {
             let path = directory.join(format!("{name}.log"));
             let file = RotatingFile::open(&path, file_bytes_max, files_kept)
+                .or_else(|error| RotatingFile::without_space(error, &path, file_bytes_max, files_kept))
                 .map_err(|source| DaemonError::LogUnwritable { path, source })?;
             LOG_FILE.start("log-file", file).map_err(DaemonError::LogThread)?;
             (&LOG_FILE, false)
@@ -119,6 +120,19 @@ impl RotatingFile {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
         Ok(Self { path: path.to_owned(), file, bytes, bytes_max, kept })
+    }
+
+    /// Stands in for a file that a full disk has no room for: each write fails until the file can be created. Other errors are returned.
+    fn without_space(error: io::Error, path: &Path, bytes_max: u64, kept: u32) -> io::Result<Self> {
+        if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+            return Err(error);
+        }
+        let name = path.display();
+        output::say_error(&format!(
+            "warning: cannot create {name}: {error}; dropping log lines until there is space"
+        ));
+        let file = OpenOptions::new().write(true).open("/dev/full").map_err(|_| error)?;
+        Ok(Self { path: path.to_owned(), file, bytes: 0, bytes_max, kept })
     }
 
     /// Follows a tool such as logrotate that has moved, deleted or truncated the file.
@@ -254,5 +268,18 @@ mod tests {
             assert_eq!(std::fs::read_to_string(&path).unwrap(), "after\n");
             assert!(!file.beside("1").exists());
         }
+    }
+
+    #[test]
+    fn a_log_that_a_full_disk_had_no_room_for_begins_once_it_can_be_created() {
+        let directory = tempfile::tempdir().unwrap();
+        let obstacle = directory.path().join("logs");
+        std::fs::write(&obstacle, "").unwrap();
+        let path = obstacle.join("broker.log");
+        let mut file = RotatingFile::without_space(io::ErrorKind::StorageFull.into(), &path, 100, 2).unwrap();
+        assert!(file.write_all(b"dropped\n").is_err());
+        std::fs::remove_file(obstacle).unwrap();
+        file.write_all(b"kept\n").unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "kept\n");
     }
 }
