@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 use rustix::fs::{Access, access};
 
 /// The variables whose options reach RocketMQ's JVM; later ones override earlier ones.
-const JAVA_VARIABLES: [&str; 4] = ["JAVA_TOOL_OPTIONS", "JAVA_OPT", "JAVA_OPT_EXT", "_JAVA_OPTIONS"];
+const JAVA_VARIABLES: [&str; 5] =
+    ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "JAVA_OPT", "JAVA_OPT_EXT", "_JAVA_OPTIONS"];
 /// Only some images of RocketMQ read this one, so it counts only together with a volume.
 const IMAGE_VARIABLE: &str = "JAVA_OPTS";
 /// The homes in RocketMQ's images.

@@ -111,3 +111,13 @@ fn deleting_the_lock_file_admits_a_second_broker_only_after_the_first_has_ended(
     drop(first);
     Server::start(&mut command("broker", home.path())).stop();
 }
+
+#[test]
+fn user_home_counts_in_each_variable_that_reaches_the_jvm() {
+    let home = tempfile::tempdir().unwrap();
+    for variable in ["JAVA_OPT", "JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"] {
+        let output = command("broker", home.path()).arg("-m").env(variable, "-Duser.home=/volume").output();
+        let printed = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert!(printed.contains("storePathRootDir=/volume/store"), "{variable}: {printed}");
+    }
+}
