@@ -11,7 +11,7 @@ use daemon::Properties;
 use launcher::Settings;
 
 /// The keys by which the servers find each other and their stores.
-pub(crate) const LAYOUT_KEYS: [&str; 14] = [
+pub(crate) const LAYOUT_KEYS: [&str; 15] = [
     "brokerClusterName",
     "brokerIP1",
     "brokerIP2",
@@ -22,6 +22,7 @@ pub(crate) const LAYOUT_KEYS: [&str; 14] = [
     "dLegerSelfId",
     "enableDLegerCommitLog",
     "grpcServerPort",
+    "kvConfigPath",
     "listenPort",
     "namesrvAddr",
     "raftGroupAddress",
@@ -150,5 +151,14 @@ mod tests {
         std::fs::write(&path, "a=mine\nb=1\n").unwrap();
         assert!(update(&path, "a=1\nb=1").ends_with("keeping the edited settings a"));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "a=mine\nb=1\n");
+    }
+
+    #[test]
+    fn a_copy_of_an_earlier_release_s_directory_does_not_use_the_files_of_the_original() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("node.conf");
+        Settings::name_server(9876, Path::new("/original")).write(&path).unwrap();
+        ConfigFile::read(&path).unwrap().update(&Settings::name_server(9876, Path::new("/copy"))).unwrap();
+        assert!(!std::fs::read_to_string(&path).unwrap().contains("/original"));
     }
 }
