@@ -22,6 +22,7 @@ use crate::catch_up::DueWork;
 use crate::config::{DelayLevels, LiveConfig};
 use crate::delivery::{DeliveryService, Ending, UNUSED_PERIOD, WAITING_PERIOD, is_held};
 use crate::error::BrokerError;
+use crate::log::TransferGuard;
 use crate::message::MessageWriter;
 use crate::request::signed;
 use crate::timer::TimerProgress;
@@ -31,6 +32,8 @@ use crate::topic::TopicTable;
 const TICK: Duration = Duration::from_millis(100);
 /// How often a level with due messages checks whether the timers have delivered those before them.
 const TIMERS_TICK: Duration = Duration::from_millis(10);
+/// How often the service checks whether a leadership transfer waits for its progress.
+const TRANSFER_TICK: Duration = Duration::from_millis(20);
 /// The most messages of one batch.
 const BATCH: usize = 32;
 /// The pause of a level after a failed delivery.
@@ -59,6 +62,7 @@ pub(crate) fn start(parts: DelayParts) -> Result<DeliveryService, BrokerError> {
         level,
         next: None,
         batch: None,
+        guard: None,
         look_at: now,
         rests_until: None,
         moved_until: 0,
@@ -68,6 +72,7 @@ pub(crate) fn start(parts: DelayParts) -> Result<DeliveryService, BrokerError> {
         levels: (1..=parts.writer.delay_levels.max()).map(level).collect(),
         parts,
         advanced: BTreeMap::new(),
+        guards: Vec::new(),
         progress_due: now,
         is_progress_lost: Arc::default(),
         wake: wake.clone(),
@@ -84,6 +89,8 @@ struct Level {
     next: Option<u64>,
     /// Messages that are being appended.
     batch: Option<Batch>,
+    /// Makes a leadership transfer wait for the batch and its progress, so that the next leader does not repeat it.
+    guard: Option<TransferGuard>,
     /// The level is not checked before this time, unless a batch ends. This is no wall clock, which may be set back.
     look_at: Instant,
     /// Set when the last check found nothing due: without a new message, the next one is needed at this time.
@@ -99,6 +106,8 @@ struct Levels {
     levels: Vec<Level>,
     /// Progress that the log does not have yet.
     advanced: BTreeMap<u32, i64>,
+    /// The guards of the batches in `advanced`.
+    guards: Vec<TransferGuard>,
     progress_due: Instant,
     /// Whether the log has refused some progress.
     is_progress_lost: Arc<AtomicBool>,
@@ -111,10 +120,14 @@ impl Work for Levels {
         let is_stopping = self.ending.is_near();
         let is_active = self.parts.feature.activity.is_recent(now);
         if !self.parts.writer.log.is_leader() {
+            if is_held(&*self.parts.writer.log) && !self.finish(now) {
+                return Next::At(now + TICK);
+            }
             for level in &mut self.levels {
-                (level.next, level.batch, level.look_at) = (None, None, now);
+                (level.next, level.batch, level.guard, level.look_at) = (None, None, None, now);
             }
             self.advanced.clear();
+            self.guards.clear();
             let pause = if is_active || is_held(&*self.parts.writer.log) { TICK } else { UNUSED_PERIOD };
             return if is_stopping { self.ending.end() } else { Next::At(now + pause) };
         }
@@ -127,9 +140,7 @@ impl Work for Levels {
             }
         }
         self.levels = levels;
-        if is_stopping && self.levels.iter().all(|level| level.batch.is_none()) {
-            self.progress_due = now;
-            self.propose_progress(now);
+        if is_stopping && self.finish(now) {
             return self.ending.end();
         }
         self.propose_progress(now);
@@ -139,6 +150,7 @@ impl Work for Levels {
         // `None` is less than any time, so one level that does not rest keeps all awake.
         let rest = self.levels.iter().map(|level| level.rests_until).min().flatten();
         let next = rest.filter(|_| !is_active && !is_stopping).unwrap_or(next);
+        let next = if self.guards.is_empty() { next } else { next.min(now + TRANSFER_TICK) };
         Next::At(if self.advanced.is_empty() { next } else { next.min(self.progress_due) })
     }
 }
@@ -165,12 +177,23 @@ impl DueWork for Levels {
 }
 
 impl Levels {
+    /// Proposes the progress at once, before a stop or a leadership transfer. Returns whether no batch is left.
+    fn finish(&mut self, now: Instant) -> bool {
+        let mut levels = std::mem::take(&mut self.levels);
+        levels.iter_mut().for_each(|level| self.end_batch(level, now));
+        self.levels = levels;
+        self.progress_due = now;
+        self.propose_progress(now);
+        self.levels.iter().all(|level| level.batch.is_none())
+    }
+
     fn end_batch(&mut self, level: &mut Level, now: Instant) {
         let Some(Outcome { next, failed, moved_until }) = level.batch.as_ref().and_then(Batch::outcome)
         else {
             return;
         };
         level.batch = None;
+        self.guards.extend(level.guard.take());
         level.look_at = now;
         level.moved_until = moved_until.map_or(0, |end| end.max(level.moved_until));
         self.advance(level, next);
@@ -199,6 +222,7 @@ impl Levels {
         let is_lost = Arc::clone(&self.is_progress_lost);
         let done = move |outcome: Result<(), _>| _ = is_lost.fetch_or(outcome.is_err(), Relaxed);
         self.parts.writer.log.propose(&[delivered.into()], Box::new(done));
+        self.guards.clear();
     }
 
     /// Begins to deliver the due messages of one level; returns the time until the next check.
@@ -262,6 +286,12 @@ impl Levels {
                         messages.truncate(count.max(1));
                     }
                     let (writer, topics) = (&self.parts.writer, &self.parts.topics);
+                    // The order matters: the answer of `is_leader` stays valid while `guard` is held.
+                    let guard = writer.log.defer_transfer();
+                    if !writer.log.is_leader() {
+                        return Ok(TICK);
+                    }
+                    level.guard = guard;
                     level.batch = Some(Batch::begin(writer, topics, &messages, &self.wake));
                     return Ok(Duration::ZERO);
                 }

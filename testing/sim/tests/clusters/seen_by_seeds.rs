@@ -108,6 +108,28 @@ fn a_leader_that_stops_while_a_delayed_message_waits_for_a_majority_does_not_spi
     }
 }
 
+#[test]
+fn a_leadership_transfer_repeats_no_message_with_a_delay_level() {
+    with_group(async |cluster, wire, first| {
+        let probe = Probe::new(Arc::new(cluster.view(cluster.machine(first).runtime())));
+        // Each transfer comes while messages are due, at another moment between two records of the progress.
+        let (mut leader, mut sent) = (first, 0);
+        for round in 0..5 {
+            for _ in 0..60 + 2 * round {
+                let delayed = Extra { delay_level: 1, ..Extra::default() };
+                assert!(matches!(wire.send(member(leader), 0, sent, 100, delayed).await, Ended::Ok(_)));
+                sent += 1;
+                sleep(Duration::from_millis(20)).await;
+            }
+            let next = leader % 3 + 1;
+            assert!(probe.transfer_leader(member(leader), &format!("n{next}")).await);
+            leader = next;
+            sleep(3 * SECOND).await;
+            assert_eq!(cluster.machine(leader).broker().expect("it runs").store.max_offset("T", 0), sent);
+        }
+    });
+}
+
 /// Deletes the first segment of a stopped replica as the store of the first release did: without the Raft log.
 fn delete_first_segment(machine: &Machine) {
     let disk = Arc::new(machine.disk().clone());
