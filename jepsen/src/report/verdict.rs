@@ -50,6 +50,9 @@ fn text(summary: &Summary) -> String {
         for (name, value) in &finding.figures {
             let _ = writeln!(text, "    {name}: {value}");
         }
+        for (excuse, uses) in &finding.excused {
+            let _ = writeln!(text, "    excused as {excuse:?} (\"{}\"): {uses}", excuse.sentence());
+        }
         for detail in finding.details.iter().chain(&finding.remarks) {
             let _ = writeln!(text, "    - {detail}");
         }
@@ -96,6 +99,7 @@ mod tests {
     fn the_text_names_verdict_seed_and_reasons() {
         let mut finding = Finding::new("log");
         finding.anomaly("lost", || "value 7".to_owned());
+        finding.excuse(workloads::check::Excuse::PowerCut);
         let summary = Summary {
             verdict: Verdict::Invalid,
             command: "jepsen test --seed 9".to_owned(),
@@ -106,7 +110,9 @@ mod tests {
             faults: Vec::new(),
         };
         let text = text(&summary);
-        for part in ["raft-log-kill-leader: INVALID", "--seed 9", "lost: 1", "- lost: value 7"] {
+        for part in
+            ["raft-log-kill-leader: INVALID", "--seed 9", "lost: 1", "- lost: value 7", "may be lost\"): 1"]
+        {
             assert!(text.contains(part), "{part} is not in {text}");
         }
         let directory = tempfile::tempdir().unwrap();

@@ -12,13 +12,14 @@ use workloads::Dice;
 use workloads::check::log::Drain;
 use workloads::check::panics::ServerLog;
 use workloads::check::replicas::ReplicaDigest;
-use workloads::check::{self, Finding, Verdict};
+use workloads::check::{self, Finding, Incidents, Verdict};
 use workloads::history::{self, FaultNote, FaultPhase, Faults, Operation, Writing};
 use workloads::stored;
 use workloads::view::{Member, Mode, Probe};
 use workloads::workload::{Field, Run, Workload, observe};
 
 use super::build::check_kind;
+use super::outages::outages;
 use super::settings::TestSettings;
 use crate::cluster::{Cluster, Image, Settings, files};
 use crate::error::{Error, Result};
@@ -287,6 +288,7 @@ fn finished<'a>(
         mode: settings.mode,
         operations,
         faults,
+        incidents: Incidents::new(settings.mode, faults, outages(settings.mode, operations, faults)),
         drains,
         promise: settings.promise(),
         retention: settings.retention(),

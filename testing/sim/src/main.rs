@@ -4,6 +4,7 @@
 //! did. `mqsim --seed 17` repeats one and writes its history and each server's log. `mqsim planted` proves that runs find bugs.
 
 mod coverage;
+mod excuses;
 mod planted;
 mod repeat;
 mod seeds;

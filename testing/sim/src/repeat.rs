@@ -6,6 +6,7 @@ use std::time::Instant;
 use anyhow::Context;
 use sim::run::{Logs, Scenario, run, shorten};
 
+use super::excuses::Excuses;
 use super::say;
 use super::seeds::{on_own_thread, watched};
 
@@ -42,6 +43,8 @@ pub(crate) fn repeat(Repeat { seed, faults, shortens, results }: &Repeat) -> any
     let faults: Vec<String> = scenario.faults.iter().map(|fault| format!("  {fault:?}")).collect();
     say(&format!("{:?} with the workload {}, and these faults:", scenario.shape, scenario.workload.name()));
     say(&faults.join("\n"));
+    outcome.outages.iter().for_each(|outage| say(&format!("  {outage:?}")));
+    say(&Excuses(outcome.excused).report());
     outcome.findings.iter().for_each(|finding| say(&format!("finding: {finding}")));
     say(&format!("{} requests in {:?} of simulated time took {took:?}", outcome.requests, outcome.simulated));
     say(&format!("history and logs: {}", directory.display()));

@@ -11,6 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::coverage::{Coverage, reached_here, reached_in};
+use super::excuses::Excuses;
 use super::say;
 use anyhow::Context;
 use disk::Rare;
@@ -55,6 +56,7 @@ pub(crate) fn run_all(seeds: &Seeds) -> anyhow::Result<bool> {
     let (runs, found) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
     let (coverage, spare) = (Mutex::new(Coverage::default()), AtomicU64::new(range.end));
+    let excuses = Mutex::new(Excuses::default());
     let aimed_seed = || {
         let wanted = coverage.lock().aim();
         let candidates = std::iter::repeat_with(|| spare.fetch_add(1, Ordering::Relaxed));
@@ -76,9 +78,10 @@ pub(crate) fn run_all(seeds: &Seeds) -> anyhow::Result<bool> {
             if !only.iter().all(|word| words.contains(&word.to_lowercase())) {
                 continue;
             }
-            let (line, reached) =
-                if is_one { (run_here(&scenario), reached_here()) } else { run_apart(&program, seed)? };
+            let Report { line, reached, excused } =
+                if is_one { run_here(&scenario) } else { run_apart(&program, seed)? };
             coverage.lock().add(&reached);
+            excuses.lock().add(excused);
             runs.fetch_add(1, Ordering::Relaxed);
             if let Some(line) = line {
                 found.fetch_add(1, Ordering::Relaxed);
@@ -93,21 +96,32 @@ pub(crate) fn run_all(seeds: &Seeds) -> anyhow::Result<bool> {
     })?;
     let (runs, found) = (runs.into_inner(), found.into_inner());
     let an_hour = runs as f64 * 3_600.0 / began.elapsed().as_secs_f64();
+    say(&excuses.into_inner().report());
     say(&coverage.into_inner().report());
     say(&format!("{runs} runs, {found} with findings, {an_hour:.0} runs an hour"));
     Ok(found > 0)
 }
 
-/// Carries out one run. Returns the line for its first finding.
-fn run_here(scenario: &Scenario) -> Option<String> {
-    on_own_thread(scenario).findings.first().map(|first| line(scenario.seed, first))
+/// What a search keeps of one run.
+struct Report {
+    /// The line for its first finding.
+    line: Option<String>,
+    reached: Vec<Rare>,
+    excused: Excuses,
 }
 
-/// The same in a separate process, with the rare branches that the run reached.
+/// Carries out one run.
+fn run_here(scenario: &Scenario) -> Report {
+    let Outcome { findings, excused, .. } = on_own_thread(scenario);
+    let line = findings.first().map(|first| line(scenario.seed, first));
+    Report { line, reached: reached_here(), excused: Excuses(excused) }
+}
+
+/// The same in a separate process.
 ///
 /// The parts of a broker refer to each other, so that a simulated broker never frees its memory, which
 /// includes its disk: some hundred runs in one process would use all memory of the machine.
-fn run_apart(program: &Path, seed: u64) -> anyhow::Result<(Option<String>, Vec<Rare>)> {
+fn run_apart(program: &Path, seed: u64) -> anyhow::Result<Report> {
     let mut command = Command::new(program);
     command.args(["--seeds", &format!("{seed}..{}", seed + 1)]).stdin(Stdio::null()).stderr(Stdio::inherit());
     let output = command.output().with_context(|| format!("running {}", program.display()))?;
@@ -115,7 +129,7 @@ fn run_apart(program: &Path, seed: u64) -> anyhow::Result<(Option<String>, Vec<R
     let found = text.lines().find(|line| line.starts_with("seed ")).map(str::to_owned);
     let is_lost = found.is_none() && !output.status.success();
     let lost = || is_lost.then(|| line(seed, &format!("the simulation ended with {}", output.status)));
-    Ok((found.or_else(lost), reached_in(&text)))
+    Ok(Report { line: found.or_else(lost), reached: reached_in(&text), excused: Excuses::read(&text) })
 }
 
 fn line(seed: u64, finding: &str) -> String {

@@ -42,17 +42,12 @@ enum Change {
 impl Injector {
     /// Asks the leader to hand over.
     pub(super) async fn transfer(&self, dice: &mut Dice) {
-        let (log, others) = {
+        let others: Vec<u8> = {
             let cluster = self.cluster.lock();
-            let Some(leader) = cluster.leader() else { return };
-            let Some(log) = cluster.machine(leader).broker().and_then(|broker| broker.raft_log()) else {
-                return;
-            };
-            (log, cluster.brokers().filter(|number| *number != leader).collect::<Vec<_>>())
+            let is_follower = |number: &u8| cluster.shape().is_raft() && Some(*number) != cluster.leader();
+            cluster.brokers().filter(is_follower).collect()
         };
-        let to = *dice.pick(&others).expect("a group has followers");
-        let outcome = log.transfer_leader(u64::from(to), Duration::from_secs(3)).await;
-        tracing::info!(to, ?outcome, "the lead was handed over");
+        self.transfer_to(dice.pick(&others).copied().as_slice()).await;
     }
 
     /// Asks the leader to hand over to this machine, as `mqadmin transferLeader` does.

@@ -237,7 +237,7 @@ impl Injector {
             id: planned.number,
             nemesis,
             phase,
-            nodes: targets.iter().map(|number| u32::from(*number)).collect(),
+            nodes: targets.iter().map(|number| Member::from(number - 1)).collect(),
             what: format!("for {} ms", planned.lasts_ms),
         };
         self.recorder.fault(self.recorder.now(), note);

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use workloads::Dice;
 use workloads::check::log::Drain;
 use workloads::check::loss::Promise;
-use workloads::check::{self, Finding, leases};
+use workloads::check::{self, Excuse, Finding, Incidents, Outage, leases};
 use workloads::history::{Event, FaultNote, Recorder, pair};
 use workloads::view::{ClusterView, Member};
 use workloads::workload::{Field, Kind, Run, Workload, administer, check_administration, observe};
@@ -22,7 +22,7 @@ use super::leaders::{self, Leaders};
 use super::library::{Library, Seen};
 use super::reuse::Reuse;
 use super::scenario::Scenario;
-use super::{aging, archive, digests, hash_keys, logs, panics, stored, tiered, version};
+use super::{aging, archive, digests, hash_keys, logs, outages, panics, stored, tiered, version};
 use crate::fault::{Fault, Injector, Planned};
 use crate::world::{BEGIN_MS, Cluster, Shape, UNMOUNTED, is_own_end};
 
@@ -44,6 +44,10 @@ const CALM: u32 = 30;
 pub struct Outcome {
     /// The anomalies; empty for a run without any.
     pub findings: Vec<String>,
+    /// How often the checkers used each excuse.
+    pub excused: BTreeMap<Excuse, u64>,
+    /// When leaders and masters were lost under the load.
+    pub outages: Vec<Outage>,
     /// The operations of clients, their results, and the faults.
     pub history: Vec<Event>,
     /// What the clients of the library sent and consumed.
@@ -102,7 +106,8 @@ async fn live(scenario: &Scenario) -> Outcome {
     let library = scenario.has_library.then(|| Library::start(views.collect()));
     let reuse = scenario.has_reuse.then(|| Reuse::start(Arc::clone(&view), dice.fork("reusing program")));
     let votes_before = Rare::VoteWithoutEntries.count();
-    let drained = load(scenario, &cluster, &view, &recorder, workload.as_ref(), &dice).await;
+    let loading = load(scenario, &cluster, &view, &recorder, workload.as_ref(), &dice);
+    let (drained, outages) = outages::during(&cluster, &recorder, loading).await;
     // Such a voter cannot know whether the other disks have lost the same entries.
     let leaves_out = Rare::VoteWithoutEntries.count() > votes_before
         && scenario.faults.iter().any(|planned| planned.fault.loses_bytes());
@@ -162,9 +167,13 @@ async fn live(scenario: &Scenario) -> Outcome {
         .map(|((machine, reason), times)| format!("the process of {machine} ended {times} times: {reason}"))
         .collect();
     findings.extend(of_copies);
-    let judged = judge(&history, drained, workload.as_ref(), &view, scenario, leaves_out);
-    findings.extend(judged.unwrap_or_else(|why| vec![why]));
-    findings.extend(stored.iter().flat_map(Finding::failures));
+    let judged = judge(&history, &outages, drained, workload.as_ref(), &view, scenario, leaves_out);
+    let judged = judged.map_err(|why| findings.push(why)).unwrap_or_default();
+    let mut excused = BTreeMap::new();
+    for (excuse, times) in judged.iter().flat_map(|finding| &finding.excused) {
+        *excused.entry(*excuse).or_default() += times;
+    }
+    findings.extend(judged.iter().chain(&stored).flat_map(Finding::failures));
     // A replica whose disk fails a sync while it restores a snapshot counts as diverged, and is right to rebuild itself.
     let is_excused = disk::Rare::FailedRestore.count() > 0 && has_failed_sync(&scenario.faults);
     findings.extend(std::mem::take(&mut *diverged.lock()).into_iter().skip(usize::from(is_excused)));
@@ -180,7 +189,7 @@ async fn live(scenario: &Scenario) -> Outcome {
     // The tasks of the machines have to end before the runtime.
     cluster.lock().machines().for_each(|machine| machine.kill());
     tokio::time::sleep(Duration::from_millis(1)).await;
-    Outcome { findings, history, of_library, requests, simulated: began.elapsed() }
+    Outcome { findings, excused, outages, history, of_library, requests, simulated: began.elapsed() }
 }
 
 /// The whole load, from the first topic to the last message. The error names what the cluster did not do in time.
@@ -228,20 +237,23 @@ async fn load(
     workload.drain(&field).await.map_err(|why| format!("the messages cannot be read at the end: {why}"))
 }
 
-/// The anomalies that the checkers find in a run.
+/// The findings of the checkers of histories.
 fn judge(
     history: &[Event],
+    outages: &[Outage],
     drained: Result<Vec<Drain>, String>,
     workload: &dyn Workload,
     view: &ClusterView,
     scenario: &Scenario,
     leaves_out: bool,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<Finding>, String> {
     let (operations, faults) = pair(history.iter().cloned()).map_err(|error| error.to_string())?;
+    let incidents = Incidents::new(view.mode, &faults, outages.to_vec());
     let run = Run {
         mode: view.mode,
         operations: &operations,
         faults: &faults,
+        incidents: incidents.clone(),
         drains: drained?,
         promise: Promise::KeepsAll,
         retention: scenario.expires,
@@ -249,7 +261,7 @@ fn judge(
     };
     let mut findings = workload.check(run);
     findings.push(check::availability::check(&operations, &faults).1);
-    findings.push(check_administration(&operations, view.mode));
+    findings.push(check_administration(&operations, &incidents));
     if view.mode.is_raft() {
         findings.push(check::terms::check(&operations, &replaced(&faults)));
     }
@@ -257,14 +269,14 @@ fn judge(
     if scenario.shape == Shape::Pair && scenario.workload != Kind::Tiered {
         findings.push(check::copies::check(&operations, &faults, true));
     }
-    Ok(findings.iter().flat_map(Finding::failures).collect())
+    Ok(findings)
 }
 
 /// The members whose disks were replaced. Their terms were lost with the disks.
 fn replaced(faults: &[(u64, FaultNote)]) -> BTreeSet<Member> {
     let name = format!("{:?}", Fault::Replace);
     let notes = faults.iter().filter(|(_, note)| note.nemesis == name);
-    notes.flat_map(|(_, note)| note.nodes.iter().map(|machine| machine - 1)).collect()
+    notes.flat_map(|(_, note)| note.nodes.iter().copied()).collect()
 }
 
 /// How often the processes of each server ended by themselves, and why.

@@ -9,6 +9,7 @@ mod leaders;
 mod library;
 mod live;
 mod logs;
+mod outages;
 mod panics;
 mod reuse;
 mod scenario;

@@ -32,6 +32,16 @@ pub struct Machine {
     life: Option<Life>,
     /// Whether its process is started again when it ends, as a service manager does.
     is_kept_up: bool,
+    starts: Starts,
+}
+
+/// How often a machine's process has started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Starts {
+    /// In all.
+    pub all: u32,
+    /// After an end without a shutdown.
+    pub after_crash: u32,
 }
 
 /// One life of the process, from its start to its end.
@@ -62,7 +72,18 @@ impl Machine {
         let disk = MemDisk::with_clock(Arc::clone(runtime.clock()));
         let (network, buckets) = (network.clone(), buckets.to_vec());
         let damage = Damage::default();
-        Self { number, program, network, runtime, disk, damage, buckets, life: None, is_kept_up: false }
+        Self {
+            number,
+            program,
+            network,
+            runtime,
+            disk,
+            damage,
+            buckets,
+            life: None,
+            is_kept_up: false,
+            starts: Starts::default(),
+        }
     }
 
     /// Its number, the last of its address.
@@ -193,6 +214,8 @@ impl Machine {
         if self.is_running() {
             return;
         }
+        self.starts.all += 1;
+        self.starts.after_crash += u32::from(self.end_reason().is_some_and(|reason| reason != STOPPED));
         let (access, shutdown, brokers) = (Arc::new(Access::default()), Shutdown::new(), Arc::default());
         let (cut_off, network, host) = (Arc::clone(&access), self.network.clone(), address(self.number));
         let process = Process::new(&self.name(), move |reason| {
@@ -247,6 +270,11 @@ impl Machine {
     /// Whether a process runs, which includes its start and its stop.
     pub fn is_running(&self) -> bool {
         self.life.as_ref().is_some_and(|life| !life.process.is_ended())
+    }
+
+    /// How often its process has started.
+    pub fn starts(&self) -> Starts {
+        self.starts
     }
 
     /// Why the last process ended, if one did.

@@ -3,7 +3,7 @@
 //! After each death of a master, the injector reads the end of the slave's log from its files. Acknowledged messages behind that end are on
 //! one disk alone: if the master never comes back, they are lost.
 
-use super::finding::Finding;
+use super::{Excuse, Finding};
 use crate::history::{Answer, Call, FaultNote, FaultPhase, Operation, Outcome};
 
 /// Judges every death of the master. `is_promised` says that both brokers must have each acknowledged message, as with SYNC_MASTER.
@@ -24,7 +24,7 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_promised:
         for (returned, physical) in before.iter().filter(|(_, physical)| physical >= end) {
             let age = death.saturating_sub(*returned) / 1_000;
             oldest = oldest.max(age);
-            finding.documented(!is_promised, "acknowledged and not on the slave", || {
+            finding.documented(Excuse::SlaveBehind.when(!is_promised), "acknowledged and not on the slave", || {
                 format!("n{node} ends at {end}; what stands at {physical} was acknowledged {age} ms before the fault")
             });
         }

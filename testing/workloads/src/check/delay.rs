@@ -1,17 +1,19 @@
 //! Delayed messages: each acknowledged one is delivered, never before its time. Brokers deliver at least once, as RocketMQ's do: they note
-//! their progress after the delivery, so that a fault in between may repeat it. Repeats are counted, and more than the mode allows are
-//! wrong.
+//! their progress after the delivery, so that a failure in between may repeat it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
-use super::finding::Finding;
+use super::incidents::STALLS;
+use super::{Excuse, Finding, Incidents};
 use crate::history::{Call, Operation, Outcome};
 
 /// What the mode promises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DelayRules {
-    /// The number of second deliveries that break no promise.
-    pub repeats_max: u64,
+    /// The most messages that one failure repeats; `None` where only the time limits them.
+    pub repeats_max: Option<u64>,
+    /// A classic broker saves its progress within this time, in microseconds.
+    pub saved_within_us: u64,
     /// How much earlier than due a delivery may be, for clocks that differ, in microseconds.
     pub early_us: u64,
     /// Only the last messages before a fault may be delivered again: before any message that is due this long after their first
@@ -23,7 +25,7 @@ pub struct DelayRules {
 type Delivery = (u64, (u32, u64));
 
 /// Judges a run of the delay workload.
-pub fn check(operations: &[Operation], rules: DelayRules) -> Finding {
+pub fn check(operations: &[Operation], incidents: &Incidents, rules: DelayRules) -> Finding {
     let mut finding = Finding::new("delay");
     let mut delivered: HashMap<u64, Vec<Delivery>> = HashMap::new();
     for operation in operations {
@@ -33,7 +35,7 @@ pub fn check(operations: &[Operation], rules: DelayRules) -> Finding {
     }
     let due_so_far = due_so_far(operations, &delivered);
     let mut lateness = Vec::new();
-    let mut repeated = Vec::new();
+    let mut repeats = Repeats { incidents, rules, counts: HashMap::new() };
     let mut acked = 0;
     for operation in operations {
         let Call::SendDelayed { value, delay_ms } = operation.call else { continue };
@@ -56,16 +58,21 @@ pub fn check(operations: &[Operation], rules: DelayRules) -> Finding {
                 .anomaly("too early", || format!("value {value} came {} us before it was due", due - first));
         }
         lateness.push(first.saturating_sub(due));
-        let places: BTreeSet<(u32, u64)> = times.into_iter().map(|(_, place)| place).collect();
-        repeated.extend(Some((value, places.len())).filter(|(_, places)| *places > 1));
-        let apart =
-            places.last().and_then(|last| due_so_far.get(last)).map_or(0, |due| due.saturating_sub(first));
+        // A consumer may get one message again, and only its first sight counts.
+        let places: BTreeMap<(u32, u64), u64> =
+            times.into_iter().rev().map(|(at, place)| (place, at)).collect();
+        for ((place, seen), again) in places.iter().zip(places.values().skip(1)) {
+            let excuse = repeats.excuse(due_so_far[place], *seen, *again);
+            finding.documented(excuse, "delivered as two messages", || {
+                format!("value {value}, due at {due} us, came at {seen} and at {again} us")
+            });
+        }
+        let apart = places.keys().next_back().map_or(0, |last| due_so_far[last].saturating_sub(first));
         if rules.repeated_within_us.is_some_and(|within| apart > within) {
             let seconds = apart / 1_000_000;
             finding.anomaly("delivered again much later", || format!("value {value}, after {seconds} s"));
         }
     }
-    repeats(&repeated, rules, &mut finding);
     for value in delivered.keys() {
         finding.anomaly("phantom", || format!("value {value} was never sent"));
     }
@@ -102,26 +109,45 @@ fn due_so_far(
     dues
 }
 
-/// A consumer may get one message again. A second message with the same value is another kind of repeat.
-fn repeats(repeated: &[(u64, usize)], rules: DelayRules, finding: &mut Finding) {
-    let count: u64 = repeated.iter().map(|(_, places)| *places as u64 - 1).sum();
-    for (value, places) in repeated {
-        let detail = || format!("value {value} stands at {places} places");
-        if count > rules.repeats_max {
-            finding.anomaly("delivered as two messages", detail);
-        } else {
-            finding.remark("delivered as two messages", detail);
-        }
+/// Charges each second message to the failure that explains it.
+struct Repeats<'a> {
+    incidents: &'a Incidents,
+    rules: DelayRules,
+    /// The repeats of each failure, by its beginning.
+    counts: HashMap<u64, u64>,
+}
+
+impl Repeats<'_> {
+    /// Why a message that was delivered between `due` and `seen` may come `again`.
+    fn excuse(&mut self, due: u64, seen: u64, again: u64) -> Option<Excuse> {
+        let losses = self.incidents.losses(0, due..=seen, again, self.rules.saved_within_us);
+        let losses = losses.map(|outage| (outage.from, Excuse::DelayUnsaved));
+        let stalls = self.incidents.faults(STALLS, due, seen).map(|stall| (stall.from, Excuse::DelayRetried));
+        losses.chain(stalls).find_map(|(began, excuse)| {
+            let count = self.counts.entry(began).or_default();
+            *count += 1;
+            excuse.when(self.rules.repeats_max.is_none_or(|max| *count <= max))
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Verdict;
+    use crate::check::{OutageKind, Verdict};
     use crate::history::Answer;
+    use crate::view::Mode;
 
-    const CALM: DelayRules = DelayRules { repeats_max: 0, early_us: 1_000, repeated_within_us: None };
+    const CALM: DelayRules = DelayRules {
+        repeats_max: None,
+        saved_within_us: 10_000_000,
+        early_us: 1_000,
+        repeated_within_us: None,
+    };
+
+    fn check(operations: &[Operation], rules: DelayRules) -> Finding {
+        super::check(operations, &Incidents::none(Mode::Raft), rules)
+    }
 
     fn operation(invoked: u64, outcome: Outcome, call: Call) -> Operation {
         let answer = Some(Answer::Done);
@@ -171,13 +197,36 @@ mod tests {
     fn more_second_messages_than_allowed_are_invalid() {
         let run = [send(1, Outcome::Ok), consume(1, 1_200_000, 0), consume(1, 1_300_000, 1)];
         assert_eq!(check(&run, CALM).verdict, Verdict::Invalid);
-        let lenient = DelayRules { repeats_max: 1, repeated_within_us: Some(100_000), ..CALM };
-        assert_eq!(check(&run, lenient).verdict, Verdict::Valid);
+        let failover = Incidents::none(Mode::Raft).with_outage(OutageKind::Failover, 1_250_000, 1_260_000);
+        let one = DelayRules { repeats_max: Some(1), repeated_within_us: Some(100_000), ..CALM };
+        assert_eq!(super::check(&run, &failover, one).verdict, Verdict::Valid);
+        let third = [&run[..], &[consume(1, 1_400_000, 2)]].concat();
+        assert_eq!(super::check(&third, &failover, one).of("delivered as two messages"), 1);
+    }
+
+    #[test]
+    fn only_a_failure_just_after_a_delivery_repeats_it() {
+        let run = [send(1, Outcome::Ok), consume(1, 1_200_000, 0), consume(1, 20_000_000, 1)];
+        let is_valid = |incidents| super::check(&run, &incidents, CALM).verdict == Verdict::Valid;
+        let outage = |mode, kind, at| is_valid(Incidents::none(mode).with_outage(kind, at, at));
+        assert_eq!(
+            [4_200_000, 4_200_001].map(|at| outage(Mode::Raft, OutageKind::Failover, at)),
+            [true, false]
+        );
+        assert_eq!(
+            [12_200_000, 12_200_001].map(|at| outage(Mode::SingleSync, OutageKind::Crash, at)),
+            [true, false]
+        );
+        assert!(!outage(Mode::Raft, OutageKind::Transfer, 1_200_000));
+        let fault =
+            |nemesis, at| is_valid(Incidents::none(Mode::Raft).with_fault(nemesis, &[1], at, 9_000_000));
+        assert_eq!([1_200_000, 1_200_001].map(|at| fault("HangingDisk(Any)", at)), [true, false]);
+        assert!(!fault("Kill(NameServer)", 0) && !fault("Kill(Any)", 0));
     }
 
     #[test]
     fn a_second_delivery_is_late_if_it_follows_a_message_that_was_due_much_later() {
-        let rules = DelayRules { repeats_max: 1, repeated_within_us: Some(100_000), ..CALM };
+        let rules = DelayRules { repeated_within_us: Some(100_000), ..CALM };
         let late = |other_due_ms, other_offset, second_offset| {
             let run = [
                 send(1, Outcome::Ok),

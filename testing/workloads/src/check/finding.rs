@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Excuse;
+
 /// The three verdicts. Only the first is a pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -33,6 +35,9 @@ pub struct Finding {
     /// The first few observations that break no promise.
     #[serde(default)]
     pub remarks: Vec<String>,
+    /// How often each excuse was used.
+    #[serde(default)]
+    pub excused: BTreeMap<Excuse, u64>,
 }
 
 impl Finding {
@@ -44,6 +49,7 @@ impl Finding {
             figures: BTreeMap::new(),
             details: Vec::new(),
             remarks: Vec::new(),
+            excused: BTreeMap::new(),
         }
     }
 
@@ -79,9 +85,15 @@ impl Finding {
         }
     }
 
-    /// Adds a broken rule. If the mode's documentation allows it (`excused`), it is described and counted, but is no anomaly.
-    pub fn documented(&mut self, excused: bool, kind: &str, detail: impl FnOnce() -> String) {
-        if excused {
+    /// Counts one more use of an excuse.
+    pub fn excuse(&mut self, excuse: Excuse) {
+        *self.excused.entry(excuse).or_default() += 1;
+    }
+
+    /// Adds a broken rule. With an excuse it is described and counted, but is no anomaly.
+    pub fn documented(&mut self, excuse: Option<Excuse>, kind: &str, detail: impl FnOnce() -> String) {
+        if let Some(excuse) = excuse {
+            self.excuse(excuse);
             self.remark(&format!("{kind} (as documented)"), detail);
         } else {
             self.anomaly(kind, detail);
@@ -144,9 +156,10 @@ mod tests {
     #[test]
     fn the_verdict_decides_however_much_was_noted_before_an_anomaly() {
         let mut finding = Finding::new("a");
-        (0..100).for_each(|_| finding.documented(true, "twice", String::new));
+        (0..100).for_each(|_| finding.documented(Some(Excuse::NoSlave), "twice", String::new));
         assert_eq!(finding.failures(), [""; 0]);
-        finding.documented(false, "twice", || "7".to_owned());
+        assert_eq!(finding.excused, [(Excuse::NoSlave, 100)].into());
+        finding.documented(None, "twice", || "7".to_owned());
         assert_eq!(finding.failures(), ["a: twice: 7"]);
         (0..100).for_each(|_| finding.doubt("timeout", String::new));
         finding.anomaly("lost", || "8".to_owned());

@@ -1,12 +1,13 @@
 //! Modes that promise less: losses that their documentation allows are measured, and are no anomaly.
 //!
-//! A lost message that was acknowledged shortly before a fault counts as a send of unknown outcome. The window is part of the promise, and
-//! a loss outside of it stays a loss.
+//! A lost message that was acknowledged shortly before a power cut counts as a send of unknown outcome. The window is part of the promise,
+//! and a loss outside of it stays a loss.
 
 use std::collections::HashMap;
 
-use super::finding::Finding;
 use super::log::LogHistory;
+use super::spans::{Effect, Span};
+use super::{Excuse, Finding, Incidents};
 
 /// A fault may be recorded so much later than it began.
 const NOTED_LATE_US: u64 = 2_000_000;
@@ -21,6 +22,21 @@ pub enum Promise {
         /// Length of the window.
         window_ms: u64,
     },
+}
+
+/// When power cuts began and ended, and the faults beside them, which may have kept a broker from flushing since they began.
+pub fn power_cuts(incidents: &Incidents) -> Vec<u64> {
+    let counts = |span: &&Span| {
+        span.effect.is_some()
+            && incidents.has(&[Effect::PowerCut], span.from, span.to.saturating_add(NOTED_LATE_US))
+    };
+    incidents
+        .spans
+        .iter()
+        .filter(counts)
+        .flat_map(|span| [span.from, span.to])
+        .filter(|at| *at < u64::MAX)
+        .collect()
 }
 
 /// Removes the documented losses from a history, and reports their number and age.
@@ -46,6 +62,7 @@ pub fn excuse(mut history: LogHistory, promise: Promise, faults: &[u64]) -> (Log
             sent.placed = None;
             sent.returned = None;
             lost += 1;
+            finding.excuse(Excuse::PowerCut);
             oldest = oldest.max(age);
         }
     }
@@ -99,5 +116,14 @@ mod tests {
     fn who_promises_all_is_excused_nothing() {
         let (kept, _) = excuse(run(9_999_999), Promise::KeepsAll, &[10_000_000]);
         assert_eq!(kept, run(9_999_999));
+    }
+
+    #[test]
+    fn a_kill_loses_nothing_unless_a_power_cut_follows() {
+        let cut =
+            Incidents::none(crate::view::Mode::RaftAsync).with_fault("power-all", &[0], 5_000_000, 6_000_000);
+        let times = |healed| power_cuts(&cut.clone().with_fault("kill-all", &[0], 1, healed));
+        assert_eq!(times(2_999_999), [5_000_000, 6_000_000]);
+        assert!(times(3_000_000).contains(&1));
     }
 }

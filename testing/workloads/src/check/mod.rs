@@ -8,8 +8,10 @@ pub mod availability;
 pub mod copies;
 pub mod coverage;
 pub mod delay;
+mod excuse;
 pub mod fifo;
 mod finding;
+mod incidents;
 pub mod leases;
 pub mod lite;
 pub mod log;
@@ -27,4 +29,6 @@ pub mod transaction;
 #[cfg(test)]
 mod wgl;
 
+pub use excuse::Excuse;
 pub use finding::{Finding, Verdict, overall};
+pub use incidents::{Incidents, Outage, OutageKind};

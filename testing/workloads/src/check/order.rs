@@ -5,10 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::finding::Finding;
+use super::incidents::SECOND;
+use super::{Excuse, Finding, Incidents};
 use crate::history::{Call, Operation, Outcome};
 
-/// Judges a run of the order workload.
+/// A consumer gets a lock at most so much later than the broker grants it: the timeout of a request.
+const GRANTED_WITHIN: u64 = 2 * SECOND;
+
+/// Judges the order of deliveries.
 pub fn check(operations: &[Operation]) -> Finding {
     let mut finding = Finding::new("order");
     let mut stream_of: HashMap<u64, (u32, Outcome)> = HashMap::new();
@@ -49,34 +53,38 @@ pub fn check(operations: &[Operation]) -> Finding {
             finding.anomaly("never delivered", || format!("stream {stream}: {value}"));
         }
     }
-    overlaps(&consumed, &mut finding);
     finding
 }
 
-/// Two consumers inside one queue at once: the lock of an orderly consumer is in the broker's memory and has a lease, so this is described
-/// and counted, but is no anomaly.
-fn overlaps(consumed: &[&Operation], finding: &mut Finding) {
-    let mut inside: HashMap<u32, (u32, u64)> = HashMap::new();
-    for operation in consumed {
-        let Call::Consume { consumer, queue, .. } = operation.call else { continue };
-        let until = operation.returned.unwrap_or(operation.invoked);
-        if let Some((other, busy)) = inside.get(&queue)
-            && *other != consumer
-            && *busy > operation.invoked
-        {
-            let other = *other;
-            finding
-                .remark("two consumers in one queue", || format!("{other} and {consumer} in queue {queue}"));
+/// Judges orderly consumers: no two have the lock of a queue, or consume it, at the same time. They rely on a lock for much less than its
+/// life, so no clock of a run ends one.
+pub fn check_locks(operations: &[Operation], incidents: &Incidents) -> Finding {
+    let mut finding = Finding::new("locks");
+    let mut inside: HashMap<u32, Vec<&Operation>> = HashMap::new();
+    for second in operations {
+        let (Call::Lock { queue } | Call::Consume { queue, .. }) = second.call else { continue };
+        let inside = inside.entry(queue).or_default();
+        inside.retain(|first| first.returned.is_some_and(|left| left > second.invoked));
+        // A consumption rests on its consumer's lock, which is the oldest of its operations here.
+        let since = inside.first().map_or(0, |oldest| oldest.invoked.saturating_sub(GRANTED_WITHIN));
+        if let Some(first) = inside.iter().find(|first| first.process != second.process) {
+            let is_lost =
+                incidents.restarts().any(|outage| since <= outage.to && outage.from <= second.invoked);
+            finding.documented(Excuse::LocksLost.when(is_lost), "two consumers in one queue", || {
+                format!("{} and {} in queue {queue} at {} us", first.process, second.process, second.invoked)
+            });
         }
-        inside.insert(queue, (consumer, until));
+        inside.push(second);
     }
+    finding
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Verdict;
+    use crate::check::{OutageKind, Verdict};
     use crate::history::Answer;
+    use crate::view::Mode;
 
     fn send(value: u64, outcome: Outcome) -> Operation {
         operation(value, 2 * value, outcome, Call::SendOrdered { stream: 1, value })
@@ -116,11 +124,20 @@ mod tests {
     }
 
     #[test]
-    fn two_consumers_at_once_are_told() {
-        let mut run = sends();
-        run.extend([consume(0, 1, 100), consume(1, 1, 103), consume(1, 3, 110)]);
-        let finding = check(&run);
-        assert_eq!(finding.verdict, Verdict::Valid);
-        assert_eq!(finding.of("two consumers in one queue"), 1);
+    fn two_consumers_share_a_queue_only_across_the_restart_of_a_classic_broker() {
+        let at = 10 * SECOND;
+        for call in [Call::Lock { queue: 0 }, consume(0, 1, 0).call] {
+            let of = |process, at| Operation { process, ..operation(0, at, Outcome::Ok, call.clone()) };
+            let shared = |after, mode, kind, outage| {
+                let incidents = Incidents::none(mode).with_outage(kind, outage, outage);
+                check_locks(&[of(0, at), of(1, at + after)], &incidents).of("two consumers in one queue")
+            };
+            assert_eq!([4, 5].map(|after| shared(after, Mode::Raft, OutageKind::Failover, at + 1)), [1, 0]);
+            let restarts = [at - GRANTED_WITHIN - 1, at + 1, at + 5];
+            assert_eq!(
+                restarts.map(|outage| shared(4, Mode::SingleSync, OutageKind::Restart, outage)),
+                [1, 0, 1]
+            );
+        }
     }
 }

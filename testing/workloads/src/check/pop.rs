@@ -1,18 +1,16 @@
 //! Consumers that pop: everything acknowledged is delivered, nothing else is, and no message has two holders or comes again after its
-//! acknowledgement, except for the last moments before a fault.
+//! acknowledgement, except for the last moments before its leader or master fails.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use super::finding::Finding;
-use super::spans::{CLOCKS_COMPARED_WITHIN, Span, spans};
-use crate::history::{Call, FaultNote, Operation, Outcome};
+use super::incidents::{SAVED_WITHIN, SECOND};
+use super::{Excuse, Finding, Incidents};
+use crate::history::{Call, FaultNote, Operation, Outcome, QUEUES_PER_NAME};
 
 /// What the mode promises.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PopRules {
-    /// A fault may make a broker forget acknowledgements and deliveries of so long before it, in microseconds.
-    pub forgotten_us: u64,
     /// No other consumer gets a message for so long, in microseconds.
     pub invisible_us: u64,
     /// Whether an acknowledgement without effect is refused, as over gRPC.
@@ -21,76 +19,26 @@ pub struct PopRules {
     pub is_delivery_logged: bool,
     /// Whether the group is an ordered one: when a message comes again, everything behind it in its queue comes with it.
     pub is_ordered: bool,
+    /// Whether the number of a queue tells its broker name. Otherwise all are of the first.
+    pub has_names: bool,
 }
 
 impl PopRules {
-    /// In a Raft group the next leader knows all but the last two seconds. A classic broker saves its state less often.
-    pub fn new(is_raft: bool, invisible: Duration) -> Self {
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let forgotten = Duration::from_secs(if is_raft { 3 } else { 7 });
-        let (forgotten_us, invisible_us) = (micros(forgotten), micros(invisible));
-        Self {
-            forgotten_us,
-            invisible_us,
-            is_effect_known: false,
-            is_delivery_logged: false,
-            is_ordered: false,
-        }
+    /// The rules of an ordinary group over the remoting protocol.
+    pub fn new(invisible: Duration) -> Self {
+        Self { invisible_us: u64::try_from(invisible.as_micros()).unwrap_or(u64::MAX), ..Self::default() }
     }
-}
-
-/// When faults may have made a broker forget something, and when clocks were set.
-struct Moments {
-    forgotten: Vec<(u64, u64)>,
-    jumps: Vec<(u64, u64)>,
-    /// The ends of hangs of a disk that were longer than the invisible time.
-    thaws: Vec<u64>,
 }
 
 /// Answers that a hanging disk has held up arrive within this time after it.
-const THAWED_WITHIN_US: u64 = 200_000;
-
-impl Moments {
-    fn of(faults: &[(u64, FaultNote)], rules: PopRules) -> Self {
-        let spans = spans(faults);
-        // The return of the old leader may cause an election too.
-        let forgotten = |span: &Span<'_>| {
-            (span.from.saturating_sub(rules.forgotten_us), span.to.saturating_add(rules.forgotten_us))
-        };
-        let jumps = spans.iter().filter(|span| span.nemesis == FaultNote::CLOCK_JUMP);
-        let is_long_hang = |span: &&Span<'_>| {
-            span.nemesis.starts_with(FaultNote::HANGING_DISK) && span.to - span.from >= rules.invisible_us
-        };
-        Self {
-            thaws: spans.iter().filter(is_long_hang).map(|span| span.to).collect(),
-            forgotten: spans.iter().map(forgotten).collect(),
-            jumps: jumps.map(|span| (span.from, span.to.saturating_add(CLOCKS_COMPARED_WITHIN))).collect(),
-        }
-    }
-
-    /// Whether the broker may have forgotten a consumer's request of that time.
-    fn cover(&self, at: u64) -> bool {
-        self.forgotten.iter().any(|(from, to)| (*from..*to).contains(&at))
-    }
-
-    /// Whether the invisible time of a delivery that arrived then may have passed while it waited for a disk.
-    fn is_stale(&self, arrived: u64) -> bool {
-        self.thaws.iter().any(|thaw| (*thaw..thaw.saturating_add(THAWED_WITHIN_US)).contains(&arrived))
-    }
-
-    /// Whether a clock was set between these two times, or was wrong then.
-    fn has_jump(&self, from: u64, to: u64) -> bool {
-        self.jumps.iter().any(|(set, set_back)| *set <= to && from <= *set_back)
-    }
-}
+const THAWED_WITHIN_US: u64 = SECOND / 5;
 
 /// A stored message: its value, its queue and its offset there. A repeated send may have stored a value twice.
 type StoredMessage = (u64, u32, u64);
 
 /// Judges a run whose consumers pop.
-pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], rules: PopRules) -> Finding {
+pub fn check(operations: &[Operation], incidents: &Incidents, rules: PopRules) -> Finding {
     let mut finding = Finding::new("pop");
-    let moments = Moments::of(faults, rules);
     let mut sent: HashMap<u64, Outcome> = HashMap::new();
     let mut delivered: HashMap<u64, u64> = HashMap::new();
     let mut held: HashMap<StoredMessage, Vec<&Operation>> = HashMap::new();
@@ -140,11 +88,24 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], rules: PopRu
     for (place, holders) in &mut held {
         holders.sort_unstable_by_key(|holder| holder.invoked);
         let hidden = hidden.get(place).map_or(&[][..], Vec::as_slice);
-        for pair in holders.windows(2).filter(|pair| !with_earlier.contains(&pair[1].op)) {
+        for pair in holders.windows(2) {
             let mut first = Hold::of(pair[0], pair[1].invoked, hidden, rules);
             // A consumer that terminates releases its messages.
             first.until = terminated.get(&pair[0].process).map_or(first.until, |at| first.until.min(*at));
-            judge(place.0, &first, pair[1], &moments, rules, &mut finding);
+            let (value, queue, _) = *place;
+            let (again, done) = (pair[1].invoked, first.done(rules));
+            let kind = match done {
+                Some(at) if at < again => "came again after its acknowledgement",
+                _ if again < first.until => "two holders",
+                _ => {
+                    finding.count("delivered again");
+                    continue;
+                }
+            };
+            let excuse = Excuse::WithEarlierMessage.when(with_earlier.contains(&pair[1].op));
+            finding.documented(excuse.or_else(|| first.excuse(queue, again, incidents, rules)), kind, || {
+                format!("value {value}: held from {} us, {done:?}, and from {again} us", pair[0].invoked)
+            });
         }
     }
     finding
@@ -197,53 +158,51 @@ impl<'a> Hold<'a> {
         }
         hold
     }
-}
 
-/// Judges two deliveries of the same message, one after the other.
-fn judge(
-    value: u64,
-    first: &Hold<'_>,
-    second: &Operation,
-    moments: &Moments,
-    rules: PopRules,
-    finding: &mut Finding,
-) {
-    let Hold { operation, since, until } = *first;
-    // A later acknowledgement may have come after the second delivery, and then it had no effect.
-    let counts = |at: &u64| operation.outcome == Outcome::Ok && (rules.is_effect_known || *at < until);
-    let done = operation.returned.filter(counts);
-    let kind = match done {
-        Some(at) if at < second.invoked => "came again after its acknowledgement",
-        _ if second.invoked < until => "two holders",
-        _ => return finding.count("delivered again"),
-    };
-    // Brokers measure the invisible time with the wall clock.
-    let is_early =
-        second.invoked < done.unwrap_or(u64::MAX) && moments.has_jump(operation.invoked, second.invoked);
-    let is_logged = rules.is_delivery_logged && since == operation.invoked;
-    let is_forgotten = moments.cover(since) && !is_logged;
-    let is_stale = operation.outcome != Outcome::Ok && moments.is_stale(since);
-    let is_excused = is_early || is_forgotten || is_stale || done.is_some_and(|at| moments.cover(at));
-    finding.documented(is_excused, kind, || {
-        format!(
-            "value {value}: held from {} us, {:?}, and from {} us",
-            operation.invoked, done, second.invoked
-        )
-    });
+    /// When it was acknowledged. A late acknowledgement may have come after the next delivery, and then it had no effect.
+    fn done(&self, rules: PopRules) -> Option<u64> {
+        let counts =
+            |at: &u64| self.operation.outcome == Outcome::Ok && (rules.is_effect_known || *at < self.until);
+        self.operation.returned.filter(counts)
+    }
+
+    /// Why the message may come `again`, although it is acknowledged or still hidden.
+    fn excuse(&self, queue: u32, again: u64, incidents: &Incidents, rules: PopRules) -> Option<Excuse> {
+        let (&Self { operation, since, until }, done) = (self, self.done(rules));
+        let name = if rules.has_names { queue / QUEUES_PER_NAME } else { 0 };
+        let is_lost = |at| incidents.losses(name, at..=at, again, SAVED_WITHIN).next().is_some();
+        let delivered = Some(operation.invoked).filter(|_| !rules.is_delivery_logged);
+        let hidden = Some(since).filter(|since| *since != operation.invoked);
+        if [delivered, hidden, done].into_iter().flatten().any(is_lost) {
+            return Some(Excuse::PopUnsaved);
+        }
+        // Brokers measure the invisible time with the wall clock.
+        let ended_by = |at| incidents.clock_excuse(operation.invoked, at, until.saturating_sub(at));
+        if let Some(done) = done.filter(|at| *at < again) {
+            return ended_by(done).filter(|_| !rules.is_effect_known);
+        }
+        let is_held_up = incidents.spans.iter().any(|span| {
+            span.nemesis.starts_with(FaultNote::HANGING_DISK)
+                && span.to - span.from >= rules.invisible_us
+                && (span.to..span.to.saturating_add(THAWED_WITHIN_US)).contains(&since)
+        });
+        ended_by(again).or(Excuse::PopHeldUp.when(is_held_up && operation.outcome != Outcome::Ok))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Verdict;
-    use crate::history::{Answer, FaultPhase};
+    use crate::check::{OutageKind, Verdict};
+    use crate::history::Answer;
+    use crate::view::Mode;
 
     const RULES: PopRules = PopRules {
-        forgotten_us: 1_000,
         invisible_us: 5_000,
         is_effect_known: false,
         is_delivery_logged: false,
         is_ordered: false,
+        has_names: false,
     };
 
     fn operation(call: Call, invoked: u64, returned: u64, outcome: Outcome) -> Operation {
@@ -268,12 +227,12 @@ mod tests {
         operation(Call::Consume { consumer: 0, queue: 0, offset: value, value }, invoked, returned, outcome)
     }
 
-    fn fault(at: u64, phase: FaultPhase) -> (u64, FaultNote) {
-        named("kill", at, phase)
+    fn calm() -> Incidents {
+        Incidents::none(Mode::Raft)
     }
 
-    fn named(nemesis: &str, at: u64, phase: FaultPhase) -> (u64, FaultNote) {
-        (at, FaultNote { id: 1, nemesis: nemesis.to_owned(), phase, nodes: vec![0], what: String::new() })
+    fn failover(at: u64) -> Incidents {
+        calm().with_outage(OutageKind::Failover, at, at + 10)
     }
 
     #[test]
@@ -284,7 +243,7 @@ mod tests {
             hold(2, 3, 4, Outcome::Ok),
             hold(9, 3, 4, Outcome::Ok),
         ];
-        let finding = check(&history, &[], RULES);
+        let finding = check(&history, &calm(), RULES);
         for kind in ["never delivered", "refused but delivered", "phantom"] {
             assert_eq!(finding.of(kind), 1, "{kind}");
         }
@@ -294,16 +253,16 @@ mod tests {
     fn a_later_attempt_does_not_undo_an_acknowledged_dead_letter() {
         for later in [Outcome::Fail, Outcome::Unknown] {
             let sends = [send(1, Outcome::Ok), send(1, later)];
-            assert_eq!(check(&sends, &[], RULES).of("never delivered"), 1, "{later:?}");
+            assert_eq!(check(&sends, &calm(), RULES).of("never delivered"), 1, "{later:?}");
             let delivered = [&sends[..], &[hold(1, 3, 4, Outcome::Ok)]].concat();
-            assert_eq!(check(&delivered, &[], RULES).of("refused but delivered"), 0, "{later:?}");
+            assert_eq!(check(&delivered, &calm(), RULES).of("refused but delivered"), 0, "{later:?}");
         }
     }
 
     #[test]
     fn a_message_comes_again_when_it_was_left_alone_and_at_no_other_time() {
         let second = |first: Operation, at: u64| {
-            check(&[send(1, Outcome::Ok), first, hold(1, at, at + 9, Outcome::Ok)], &[], RULES)
+            check(&[send(1, Outcome::Ok), first, hold(1, at, at + 9, Outcome::Ok)], &calm(), RULES)
         };
         assert_eq!(second(hold(1, 10, 20, Outcome::Fail), 5_010).verdict, Verdict::Valid);
         assert_eq!(second(hold(1, 10, 20, Outcome::Fail), 5_009).of("two holders"), 1);
@@ -311,23 +270,31 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_may_make_a_broker_forget_the_last_moments_and_no_more() {
-        let faults = [fault(5_000, FaultPhase::Installed), fault(6_000, FaultPhase::Healed)];
+    fn a_failover_may_make_a_broker_forget_the_last_moments_and_no_more() {
         for (acked, verdict) in
-            [(3_900, Verdict::Invalid), (4_100, Verdict::Valid), (7_500, Verdict::Invalid)]
+            [(1_999_999, Verdict::Invalid), (2_000_000, Verdict::Valid), (6_000_100, Verdict::Invalid)]
         {
             let first = hold(1, acked - 50, acked, Outcome::Ok);
-            let history = [send(1, Outcome::Ok), first, hold(1, 20_000, 20_001, Outcome::Ok)];
-            assert_eq!(check(&history, &faults, RULES).verdict, verdict, "{acked}");
+            let history = [send(1, Outcome::Ok), first, hold(1, 20 * SECOND, 21 * SECOND, Outcome::Ok)];
+            assert_eq!(check(&history, &failover(5 * SECOND), RULES).verdict, verdict, "{acked}");
+        }
+    }
+
+    #[test]
+    fn a_fault_that_leaves_the_leader_in_place_excuses_nothing() {
+        for first in [Outcome::Ok, Outcome::Fail] {
+            let history = [send(1, Outcome::Ok), hold(1, 10, 20, first), hold(1, 60, 70, Outcome::Ok)];
+            assert_eq!(check(&history, &failover(30), RULES).excused, [(Excuse::PopUnsaved, 1)].into());
+            for nemesis in ["Kill(NameServer)", "Kill(Any)", "Partition", "SlowDisk(Leader)"] {
+                let fault = calm().with_fault(nemesis, &[1], 30, 40);
+                assert_eq!(check(&history, &fault, RULES).verdict, Verdict::Invalid, "{nemesis}");
+            }
         }
     }
 
     #[test]
     fn a_message_may_come_early_while_a_clock_jumps_and_at_no_other_time() {
-        let jump = [
-            named(FaultNote::CLOCK_JUMP, 20_000, FaultPhase::Installed),
-            named(FaultNote::CLOCK_JUMP, 30_000, FaultPhase::Healed),
-        ];
+        let jump = calm().with_fault(FaultNote::CLOCK_JUMP, &[0, 1], 20_000, 30_000);
         let of = |first: Operation, second| {
             check(&[send(1, Outcome::Ok), first, hold(1, second, second + 9, Outcome::Ok)], &jump, RULES)
         };
@@ -341,7 +308,7 @@ mod tests {
             let finding = of(hold(1, first, first + 9, Outcome::Fail), second);
             assert_eq!(finding.of("two holders"), times, "{first}");
         }
-        // An acknowledgement does not depend on a clock.
+        // An acknowledgement before the jump does not depend on a clock.
         assert_eq!(
             of(hold(1, 18_000, 18_010, Outcome::Ok), 20_001).of("came again after its acknowledgement"),
             1
@@ -354,24 +321,31 @@ mod tests {
             let call = Call::Hide { queue: 0, offset: 1, value: 1, hidden_ms: 9 };
             operation(call, at, at + 1, outcome)
         };
-        let holders = |hide: Operation, second, faults: &[(u64, FaultNote)]| {
+        let holders = |hide: Operation, second, faults: &Incidents| {
             let history = [send(1, Outcome::Ok), hold(1, 10, 9_500, Outcome::Fail), hide];
             let history = [&history[..], &[hold(1, second, second + 9, Outcome::Ok)]].concat();
             check(&history, faults, RULES).of("two holders")
         };
-        assert_eq!(holders(hide(4_000, Outcome::Ok), 12_999, &[]), 1);
-        assert_eq!(holders(hide(4_000, Outcome::Ok), 13_000, &[]), 0);
-        assert_eq!(holders(hide(4_000, Outcome::Fail), 5_010, &[]), 0);
-        assert_eq!(holders(hide(4_000, Outcome::Unknown), 5_009, &[]), 1);
-        // The next leader knows what was hidden some time before the fault.
-        let killed = |at| [fault(at, FaultPhase::Installed), fault(at + 10, FaultPhase::Healed)];
-        assert_eq!(holders(hide(4_000, Outcome::Ok), 12_999, &killed(4_900)), 0);
-        assert_eq!(holders(hide(4_000, Outcome::Ok), 12_999, &killed(5_100)), 1);
+        assert_eq!(holders(hide(4_000, Outcome::Ok), 12_999, &calm()), 1);
+        assert_eq!(holders(hide(4_000, Outcome::Ok), 13_000, &calm()), 0);
+        assert_eq!(holders(hide(4_000, Outcome::Fail), 5_010, &calm()), 0);
+        assert_eq!(holders(hide(4_000, Outcome::Unknown), 5_009, &calm()), 1);
+        // The next leader knows what was hidden some time before the failover.
+        let long = || {
+            operation(
+                Call::Hide { queue: 0, offset: 1, value: 1, hidden_ms: 9_000 },
+                4_000,
+                4_001,
+                Outcome::Ok,
+            )
+        };
+        assert_eq!(holders(long(), 8 * SECOND, &failover(3_004_000)), 0);
+        assert_eq!(holders(long(), 8 * SECOND, &failover(3_004_001)), 1);
     }
 
     #[test]
     fn a_delivery_that_the_log_has_is_not_forgotten() {
-        let faults = [fault(20, FaultPhase::Installed), fault(30, FaultPhase::Healed)];
+        let faults = failover(20);
         let history = [send(1, Outcome::Ok), hold(1, 10, 2_000, Outcome::Fail), hold(1, 60, 70, Outcome::Ok)];
         let holders = |is_delivery_logged| {
             check(&history, &faults, PopRules { is_delivery_logged, ..RULES }).of("two holders")
@@ -382,8 +356,7 @@ mod tests {
     #[test]
     fn a_delivery_may_be_over_when_it_arrives_only_after_a_long_hang_of_a_disk() {
         let holders = |hangs_from, arrived: u64| {
-            let hang = |at, phase| named("HangingDisk(Leader)", at, phase);
-            let faults = [hang(hangs_from, FaultPhase::Installed), hang(9_000, FaultPhase::Healed)];
+            let faults = calm().with_fault("HangingDisk(Leader)", &[0], hangs_from, 9_000);
             let held = |after: u64, outcome| hold(1, arrived + after, arrived + after + 9, outcome);
             let history = [send(1, Outcome::Ok), held(0, Outcome::Fail), held(50, Outcome::Ok)];
             check(&history, &faults, PopRules { is_delivery_logged: true, ..RULES }).of("two holders")
@@ -404,7 +377,7 @@ mod tests {
             let history = [&sent[..], &got, &then].concat();
             let history: Vec<_> = (0..).zip(history).map(|(op, one)| Operation { op, ..one }).collect();
             let rules = PopRules { is_ordered, ..RULES };
-            check(&history, &[], rules).of("came again after its acknowledgement")
+            check(&history, &calm(), rules).of("came again after its acknowledgement")
         };
         let again = |first, is_ordered| again_at(first, is_ordered, 9_000);
         assert_eq!((again(Outcome::Fail, false), again(Outcome::Fail, true)), (1, 0));

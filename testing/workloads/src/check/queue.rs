@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::finding::Finding;
+use super::{Excuse, Finding, Incidents};
 use crate::history::{Answer, Call, Operation, Outcome};
 
 /// A commit without an answer takes effect within so many microseconds, or never: a paused leader must not carry it out when it resumes.
@@ -14,19 +14,12 @@ const LATE_MAX_US: u64 = 3_000_000;
 struct Commits {
     /// Invoked, returned if acknowledged, value.
     written: Vec<(u64, Option<u64>, u64)>,
-    /// Invoked, value.
-    read: Vec<(u64, Option<u64>)>,
-}
-
-/// What the mode promises.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct QueueRules {
-    /// Offsets are written to a file every five seconds (classic modes), so a crash may set them back.
-    pub offsets_may_go_back: bool,
+    /// Invoked, returned, value.
+    read: Vec<(u64, u64, Option<u64>)>,
 }
 
 /// Judges a run of the queue workload.
-pub fn check(operations: &[Operation], rules: QueueRules) -> Finding {
+pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("queue");
     let mut sent: HashMap<u64, &Operation> = HashMap::new();
     let mut delivered: HashMap<u64, u64> = HashMap::new();
@@ -52,7 +45,11 @@ pub fn check(operations: &[Operation], rules: QueueRules) -> Finding {
             }
             Call::Read { key } => {
                 if let Some(Answer::Value(value)) = operation.answer {
-                    commits.entry(&key.0).or_default().read.push((operation.invoked, value));
+                    commits.entry(&key.0).or_default().read.push((
+                        operation.invoked,
+                        operation.returned.unwrap_or(u64::MAX),
+                        value,
+                    ));
                 }
             }
             Call::Write { .. }
@@ -62,6 +59,7 @@ pub fn check(operations: &[Operation], rules: QueueRules) -> Finding {
             | Call::Pull { .. }
             | Call::ReplicaState { .. }
             | Call::LogEnd { .. }
+            | Call::Lock { .. }
             | Call::Tail { .. }
             | Call::Acknowledge { .. }
             | Call::Hide { .. }
@@ -71,7 +69,7 @@ pub fn check(operations: &[Operation], rules: QueueRules) -> Finding {
     }
     deliveries(&sent, &delivered, &mut finding);
     for (key, commits) in &commits {
-        offsets(key, commits, rules, &mut finding);
+        offsets(key, commits, incidents, &mut finding);
     }
     finding
 }
@@ -107,16 +105,23 @@ fn value(operation: &Operation) -> Option<u64> {
 }
 
 /// A read that began after an acknowledged commit returns at least its offset, unless a smaller commit began after that commit.
-fn offsets(key: &str, commits: &Commits, rules: QueueRules, finding: &mut Finding) {
-    for (asked, answer) in &commits.read {
-        let before = commits.written.iter().filter(|(_, acked, _)| acked.is_some_and(|acked| acked < *asked));
-        let Some((begun, _, floor)) = before.max_by_key(|(_, _, value)| *value) else { continue };
+fn offsets(key: &str, commits: &Commits, incidents: &Incidents, finding: &mut Finding) {
+    for (asked, answered, answer) in &commits.read {
         let answer = answer.unwrap_or(0);
-        let overwritten = commits.written.iter().any(|(invoked, acked, value)| {
-            *value == answer && acked.unwrap_or(invoked + LATE_MAX_US) > *begun
-        });
-        if answer < *floor && !overwritten {
-            finding.documented(rules.offsets_may_go_back, "offset went back", || {
+        // The greatest commit that the answer lacks, among those that count by the time of their acknowledgement.
+        let missed = |counts: &dyn Fn(u64) -> bool| {
+            let before = commits.written.iter().filter(|(_, acked, value)| {
+                *value > answer && acked.is_some_and(|acked| acked < *asked && counts(acked))
+            });
+            let (begun, _, floor) = before.max_by_key(|(_, _, value)| *value)?;
+            let overwritten = commits.written.iter().any(|(invoked, acked, value)| {
+                *value == answer && acked.unwrap_or(invoked + LATE_MAX_US) > *begun
+            });
+            (!overwritten).then_some(*floor)
+        };
+        if let Some(floor) = missed(&|_| true) {
+            let saved = missed(&|acked| !incidents.classic_may_forget(acked, *answered));
+            finding.documented(Excuse::OffsetUnsaved.when(saved.is_none()), "offset went back", || {
                 format!("{key}: {floor} was committed, {answer} is answered to a question of {asked} us")
             });
         }
@@ -126,11 +131,13 @@ fn offsets(key: &str, commits: &Commits, rules: QueueRules, finding: &mut Findin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Verdict;
-
-    const RAFT: QueueRules = QueueRules { offsets_may_go_back: false };
-
+    use crate::check::{OutageKind, Verdict};
     use crate::history::{Key, Placed};
+    use crate::view::Mode;
+
+    fn raft() -> Incidents {
+        Incidents::none(Mode::Raft).with_outage(OutageKind::Failover, 5, 5)
+    }
 
     fn done(
         op: u64,
@@ -172,37 +179,41 @@ mod tests {
     #[test]
     fn at_least_once_is_valid_and_not_at_all_is_not() {
         let twice = [send(1, Outcome::Ok), send(2, Outcome::Unknown), consume(1, 0), consume(1, 0)];
-        assert_eq!(check(&twice, RAFT).verdict, Verdict::Valid);
-        assert_eq!(check(&twice, RAFT).of("delivered again"), 1);
+        assert_eq!(check(&twice, &raft()).verdict, Verdict::Valid);
+        assert_eq!(check(&twice, &raft()).of("delivered again"), 1);
         assert_eq!(
-            check(&[send(1, Outcome::Ok), send(2, Outcome::Ok), consume(1, 0)], RAFT).of("never delivered"),
+            check(&[send(1, Outcome::Ok), send(2, Outcome::Ok), consume(1, 0)], &raft())
+                .of("never delivered"),
             1
         );
     }
 
     #[test]
     fn phantoms_refused_and_changed_messages_are_caught() {
-        assert_eq!(check(&[send(1, Outcome::Ok), consume(1, 0), consume(9, 1)], RAFT).of("phantom"), 1);
-        assert_eq!(check(&[send(1, Outcome::Fail), consume(1, 0)], RAFT).of("refused but delivered"), 1);
+        assert_eq!(check(&[send(1, Outcome::Ok), consume(1, 0), consume(9, 1)], &raft()).of("phantom"), 1);
+        assert_eq!(check(&[send(1, Outcome::Fail), consume(1, 0)], &raft()).of("refused but delivered"), 1);
         let changed = [send(1, Outcome::Ok), send(2, Outcome::Ok), consume(1, 0), consume(2, 0)];
-        assert_eq!(check(&changed, RAFT).of("one offset, two values"), 1);
+        assert_eq!(check(&changed, &raft()).of("one offset, two values"), 1);
     }
 
     #[test]
     fn an_offset_that_goes_back_is_caught_unless_somebody_put_it_back() {
         let back = [send(1, Outcome::Ok), consume(1, 0), commit(5, 1, 2), commit(9, 3, 4), question(5, 6)];
-        assert_eq!(check(&back, RAFT).of("offset went back"), 1);
-        let classic = QueueRules { offsets_may_go_back: true };
+        assert_eq!(check(&back, &raft()).of("offset went back"), 1);
+        let crash = |at| Incidents::none(Mode::SingleSync).with_outage(OutageKind::Crash, at, at);
+        let saved = [commit(5, 1, 2), commit(9, 3, 4), question(5, 7_000_000)];
+        assert_eq!([6_000_004, 6_000_005].map(|at| check(&saved, &crash(at)).of("offset went back")), [0, 1]);
+        let classic = &crash(5);
         assert_eq!(check(&back, classic).verdict, Verdict::Valid);
         assert_eq!(check(&back, classic).of("offset went back (as documented)"), 1);
         let late = [send(1, Outcome::Ok), consume(1, 0), commit(9, 3, 4), commit(5, 1, 5), question(5, 6)];
-        assert_eq!(check(&late, RAFT).verdict, Verdict::Valid);
+        assert_eq!(check(&late, &raft()).verdict, Verdict::Valid);
         // The smaller commit got no answer. It began just before the other one, or long before.
         for (begun, went_back) in [(4_000_000, 0), (1, 1)] {
             let unanswered = Operation { outcome: Outcome::Unknown, returned: None, ..commit(5, begun, 0) };
             let (greater, asked) = (commit(9, 5_000_000, 5_000_001), question(5, 6_000_000));
             let history = [send(1, Outcome::Ok), consume(1, 0), unanswered, greater, asked];
-            assert_eq!(check(&history, RAFT).of("offset went back"), went_back, "{begun}");
+            assert_eq!(check(&history, &raft()).of("offset went back"), went_back, "{begun}");
         }
     }
 }

@@ -9,15 +9,12 @@ use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model, Operation as Interval, check_operations_timeout};
 
-use super::finding::Finding;
-use crate::history::{Answer, Call, Key, Operation, Outcome};
+use super::{Excuse, Finding, Incidents};
+use crate::history::{Answer, Call, Event, Key, Operation, Outcome};
 
-/// Bounds of the search, and of the promise.
+/// Bounds of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchLimits {
-    /// Consumer offsets are written to files now and then (classic modes), so a crash may set them back. The next start sets those past the
-    /// end of their queue back to that end: 0, since the queues of these registers hold no message.
-    pub offsets_may_go_back: bool,
     /// Operations on one register; the search's memory grows with their square.
     pub operations_max: usize,
     /// Time for one register.
@@ -26,7 +23,7 @@ pub struct SearchLimits {
 
 impl Default for SearchLimits {
     fn default() -> Self {
-        Self { offsets_may_go_back: false, operations_max: 3_000, timeout: Duration::from_secs(30) }
+        Self { operations_max: 3_000, timeout: Duration::from_secs(30) }
     }
 }
 
@@ -37,21 +34,28 @@ struct Register;
 enum RegisterOp {
     Write(u64),
     Read(Option<u64>),
+    /// A classic master serves again.
+    Restart,
+    /// A read of a value to which a restart may have set the register back.
+    ReadOld(Option<u64>),
 }
 
 impl Model for Register {
-    type State = Option<u64>;
+    /// The value, and whether a restart was the last operation.
+    type State = (Option<u64>, bool);
     type Op = RegisterOp;
     type Metadata = ();
 
     fn init() -> Self::State {
-        None
+        (None, false)
     }
 
-    fn step(state: &Self::State, op: &Self::Op) -> (bool, Self::State) {
-        match op {
-            RegisterOp::Write(value) => (true, Some(*value)),
-            RegisterOp::Read(value) => (value == state, *state),
+    fn step(&(held, is_restarted): &Self::State, op: &Self::Op) -> (bool, Self::State) {
+        match *op {
+            RegisterOp::Write(value) => (true, (Some(value), false)),
+            RegisterOp::Read(value) => (value == held, (value, false)),
+            RegisterOp::Restart => (true, (held, true)),
+            RegisterOp::ReadOld(value) => (value == held || is_restarted, (value, false)),
         }
     }
 }
@@ -66,7 +70,7 @@ struct Certain {
 }
 
 /// Judges every register of a run.
-pub fn check(operations: &[Operation], limits: SearchLimits) -> Finding {
+pub fn check(operations: &[Operation], incidents: &Incidents, limits: SearchLimits) -> Finding {
     let mut finding = Finding::new("register");
     let mut keys: BTreeMap<&Key, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
@@ -80,23 +84,55 @@ pub fn check(operations: &[Operation], limits: SearchLimits) -> Finding {
     }
     let mut total = 0;
     for (key, operations) in keys {
-        let may_go_back = limits.offsets_may_go_back && !key.is_topic();
+        let may_go_back = incidents.restarts().next().is_some() && !key.is_topic();
         let certain = resolve(key, &operations, may_go_back, &mut finding);
         total += certain.len() as u64;
         if certain.len() > limits.operations_max {
             finding.doubt("too long to search", || format!("{} operations on {}", certain.len(), key.0));
             continue;
         }
-        match check_operations_timeout(&intervals(&certain), limits.timeout) {
-            CheckResult::Ok => {}
-            CheckResult::Illegal => {
-                finding.documented(may_go_back, "not linearizable", || format!("register {}", key.0));
+        let search = |certain: &[Certain]| check_operations_timeout(&intervals(certain), limits.timeout);
+        let (mut result, mut excuse) = (search(&certain), None);
+        for wider in [Excuse::OffsetPastEnd, Excuse::OffsetUnsaved] {
+            if may_go_back && matches!(result, CheckResult::Illegal) {
+                (result, excuse) = (search(&with_restarts(&certain, incidents, wider)), Some(wider));
             }
+        }
+        match result {
+            CheckResult::Ok => excuse.into_iter().for_each(|excuse| finding.excuse(excuse)),
+            CheckResult::Illegal => finding.anomaly("not linearizable", || format!("register {}", key.0)),
             CheckResult::Unknown => finding.doubt("search ran out of time", || format!("register {}", key.0)),
         }
     }
     finding.figure("operations", total);
     finding
+}
+
+/// Adds the restarts of a classic master to the operations on an offset. Each may set it to 0, the end of a queue without messages. With
+/// `OffsetUnsaved`, a crash may also bring back a value that only unsaved writes had replaced.
+fn with_restarts(certain: &[Certain], incidents: &Incidents, excuse: Excuse) -> Vec<Certain> {
+    let writes = || certain.iter().filter(|one| matches!(one.op, RegisterOp::Write(_)));
+    let may_be_saved = |value: Option<u64>, read: &Certain| {
+        let written = writes().find(|write| Some(write.op) == value.map(RegisterOp::Write));
+        let is_later = |write: &&Certain| written.is_none_or(|written| written.returned < write.invoked);
+        let mut since = writes().filter(is_later).filter(|write| write.returned < read.invoked);
+        written.is_none_or(|written| written.invoked <= read.returned)
+            && since.all(|write| incidents.classic_may_forget(write.returned, read.returned))
+    };
+    let widen = |one: &Certain| match one.op {
+        RegisterOp::Read(value)
+            if value == Some(0) || excuse == Excuse::OffsetUnsaved && may_be_saved(value, one) =>
+        {
+            // It is unknown which process has answered a read during an outage.
+            let is_during =
+                incidents.restarts().any(|outage| outage.from <= one.returned && one.invoked <= outage.to);
+            (!is_during).then_some(Certain { op: RegisterOp::ReadOld(value), ..*one })
+        }
+        _ => Some(*one),
+    };
+    let restart =
+        |at| Certain { process: Event::NEMESIS, invoked: at, returned: at, op: RegisterOp::Restart };
+    certain.iter().filter_map(widen).chain(incidents.restarts().map(|outage| restart(outage.to))).collect()
 }
 
 /// Decides every unknown outcome, and reports reads of values that were never written.
@@ -134,9 +170,9 @@ fn resolve(key: &Key, operations: &[&Operation], may_go_back: bool, finding: &mu
     }
     for value in first_read.keys() {
         match writes.get(value) {
-            None => finding.documented(may_go_back && *value == 0, "phantom", || {
-                format!("{value} of {} was never written", key.0)
-            }),
+            // The search decides whether a restart explains it.
+            None if may_go_back && *value == 0 => {}
+            None => finding.anomaly("phantom", || format!("{value} of {} was never written", key.0)),
             Some(Outcome::Fail) => {
                 finding.anomaly("refused but kept", || format!("{value} of {} was refused", key.0));
             }

@@ -3,8 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::check::Verdict;
 use crate::check::wgl::{Step, Timed, linearizable};
+use crate::check::{OutageKind, Verdict};
+use crate::view::Mode;
 
 fn key() -> Key {
     Key("k".to_owned())
@@ -32,7 +33,7 @@ fn read(value: Option<u64>, invoked: u64, returned: u64) -> Operation {
 }
 
 fn verdict(operations: &[Operation]) -> Verdict {
-    check(operations, SearchLimits::default()).verdict
+    check(operations, &Incidents::none(Mode::Raft), SearchLimits::default()).verdict
 }
 
 #[test]
@@ -65,21 +66,35 @@ fn a_refused_write_that_is_read_is_invalid() {
     assert_eq!(verdict(&[read(Some(5), 1, 2), write(5, 3, 4, Outcome::Unknown)]), Verdict::Invalid);
 }
 
+fn is_valid_with(operations: &[Operation], kind: OutageKind, at: u64) -> bool {
+    let mode = if kind == OutageKind::Failover { Mode::Raft } else { Mode::SingleSync };
+    let incidents = Incidents::none(mode).with_outage(kind, at, at);
+    check(operations, &incidents, SearchLimits::default()).verdict == Verdict::Valid
+}
+
 #[test]
 fn an_offset_may_go_back_to_the_end_of_its_empty_queue_where_that_is_documented() {
-    let classic = SearchLimits { offsets_may_go_back: true, ..SearchLimits::default() };
-    let run = |value| [write(5, 1, 2, Outcome::Ok), read(Some(value), 3, 4)];
-    assert_eq!(check(&run(0), classic).verdict, Verdict::Valid);
-    assert_eq!(check(&run(4), classic).verdict, Verdict::Invalid);
+    let run = |value| [write(5, 1, 2, Outcome::Ok), read(Some(value), 4, 5)];
+    assert_eq!([0, 3, 6].map(|at| is_valid_with(&run(0), OutageKind::Restart, at)), [false, true, false]);
+    assert!(!is_valid_with(&run(4), OutageKind::Crash, 3));
+    assert!(!is_valid_with(&run(0), OutageKind::Failover, 3));
     assert_eq!(verdict(&run(0)), Verdict::Invalid);
+}
+
+#[test]
+fn a_crash_sets_an_offset_back_once_and_by_its_last_seconds_only() {
+    let run = [write(5, 1, 2, Outcome::Ok), write(6, 3, 4, Outcome::Ok), read(Some(5), 9_000_000, 9_000_001)];
+    assert_eq!([6_000_004, 6_000_005].map(|at| is_valid_with(&run, OutageKind::Crash, at)), [true, false]);
+    assert!(!is_valid_with(&run, OutageKind::Restart, 5) && !is_valid_with(&run, OutageKind::Failover, 5));
+    let survived = [&run[..], &[read(Some(6), 7, 8)]].concat();
+    assert!(!is_valid_with(&survived, OutageKind::Crash, 5));
 }
 
 #[test]
 fn a_search_that_is_too_long_is_unknown_and_not_a_pass() {
     let run: Vec<_> = (0..20).map(|value| write(value, 2 * value, 2 * value + 1, Outcome::Ok)).collect();
-    let limits =
-        SearchLimits { offsets_may_go_back: false, operations_max: 10, timeout: Duration::from_secs(1) };
-    assert_eq!(check(&run, limits).verdict, Verdict::Unknown);
+    let limits = SearchLimits { operations_max: 10, timeout: Duration::from_secs(1) };
+    assert_eq!(check(&run, &Incidents::none(Mode::Raft), limits).verdict, Verdict::Unknown);
     assert_eq!(verdict(&[]), Verdict::Unknown);
 }
 
@@ -100,6 +115,7 @@ impl Step<Option<u64>> for RegisterOp {
         match self {
             Self::Write(value) => Some(Some(*value)),
             Self::Read(value) => (value == state).then_some(*state),
+            Self::Restart | Self::ReadOld(_) => None,
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Producers that make a new id for each send, and repeat a send without an answer: which repeated messages are stored twice, although the broker has to merge them.
 //!
 //! Only the documented cases excuse a message that is stored twice (`docs/guarantees.md`): a fault may have broken the connection over
-//! which an answer was on its way, or the master of a slave died, or the leader died between a dead letter and its acknowledgement.
+//! which an answer was on its way, or a SYNC_MASTER died, or the leader died between a dead letter and its acknowledgement.
 //! With several broker names, a retry may also reach another name than the first attempt.
 //! How long the send took, and how many leaders died, excuses nothing, except for one that began while a majority had no power.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::finding::Finding;
-use super::spans::{Span, spans};
-use crate::history::{Call, FaultNote, Operation, Outcome, QUEUES_PER_NAME};
+use super::spans::{Effect, Span};
+use super::{Excuse, Finding, Incidents};
+use crate::history::{Call, Operation, Outcome, QUEUES_PER_NAME};
 use crate::view::Mode;
 
 /// Set in the value of a dead letter, so that the history can tell it from the message that it was.
@@ -38,67 +38,37 @@ const DEATHS: [&str; 10] = [
     "power-leader",
 ];
 
-/// The faults that leave all connections of a process alone as long as it runs, and end no process before it has answered.
-const HARMLESS: [&str; 13] = [
-    "Kill(NameServer)",
-    "Stop(Leader)",
-    "Stop(Any)",
-    "Stop(All)",
-    "FullDisk(Leader)",
-    "FullDisk(Any)",
-    "Transfer",
-    "Purge",
-    FaultNote::CLOCK_JUMP,
-    "disk-full-leader",
-    "disk-full-follower",
-    "stop-leader",
-    "stop-follower",
-];
-
-/// The faults that hold up answers. A leader answers before its client gives up, and says that the outcome is unknown. A classic master waits
-/// longer for its disk, and a client over gRPC that gives up meanwhile breaks off its connection.
-const DELAYS: [&str; 6] = [
-    "SlowDisk(Any)",
-    "SlowDisk(Leader)",
-    "HangingDisk(Leader)",
-    "HangingDisk(Any)",
-    "fsync-slow-leader",
-    "fsync-slow-follower",
-];
-
-/// Whether a message may be stored twice because of this fault.
-fn is_excuse(fault: &Span<'_>, mode: Mode) -> bool {
-    if DEATHS.contains(&fault.nemesis) {
+/// Why a send may be stored twice at one broker name because of this fault.
+fn excuse_of(fault: &Span, mode: Mode, is_first_name: bool) -> Option<Excuse> {
+    let nemesis =
+        if mode.replicas() == 1 { &fault.nemesis.replace("(Any)", "(Leader)") } else { &fault.nemesis };
+    // Faults aim at the leader of the first broker name. For the other names, its process may be only an endpoint.
+    if is_first_name && DEATHS.contains(&nemesis.as_str()) {
         // A slave may lack what its master stored last.
-        return mode.has_slave();
+        return Excuse::MasterKilled.when(mode == Mode::SyncMaster);
     }
-    if DELAYS.contains(&fault.nemesis) {
-        return !mode.is_raft();
+    match fault.effect? {
+        Effect::Crash | Effect::PowerCut | Effect::Cut | Effect::Lag => Some(Excuse::ResponseLost),
+        // A leader answers before its client gives up, and says that the outcome is unknown. A classic master waits longer for its disk.
+        Effect::SlowDisk => Excuse::ClientGaveUp.when(!mode.is_raft()),
+        // Without a slave a SYNC_MASTER says that the message is only here, and clients over gRPC send again.
+        Effect::Stop => Excuse::NoSlave.when(mode == Mode::SyncMaster),
+        Effect::Transfer | Effect::FullDisk | Effect::Clock => None,
     }
-    // Without a slave a SYNC_MASTER says that the message is only here, and clients over gRPC send again.
-    if matches!(mode, Mode::SyncMaster) && fault.nemesis.starts_with("Stop(") {
-        return true;
-    }
-    !HARMLESS.contains(&fault.nemesis)
 }
 
 /// Whether a send began while a majority was without power or all were being stopped, and outlasted an attempt. One that spends most of
 /// its time without a leader may be given up while a follower has it, although the leader answers in time.
-fn may_give_up(fault: &Span<'_>, invoked: u64, returned: u64) -> bool {
+fn may_give_up(fault: &Span, invoked: u64, returned: u64) -> bool {
     let powerless = fault.from.saturating_add(POWERLESS_AFTER_US)..fault.to;
-    let leaves_no_leader = ["PowerCut(All)", "PowerCut(Majority)", "Stop(All)"].contains(&fault.nemesis);
+    let leaves_no_leader =
+        ["PowerCut(All)", "PowerCut(Majority)", "Stop(All)"].contains(&fault.nemesis.as_str());
     leaves_no_leader && powerless.contains(&invoked) && returned - invoked >= ATTEMPT_US
 }
 
-/// The same for a dead letter, which is no retry of a send: its request is served again unless the message was acknowledged.
-fn excuses_dead_letter(fault: &Span<'_>, mode: Mode) -> bool {
-    is_excuse(fault, mode) || DEATHS.contains(&fault.nemesis) || DELAYS.contains(&fault.nemesis)
-}
-
 /// Judges the messages that consumers found at several places.
-pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], mode: Mode) -> Finding {
+pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("repeats");
-    let faults = spans(faults);
     let mut places: BTreeMap<u64, BTreeSet<(u32, u64)>> = BTreeMap::new();
     for operation in operations {
         if let Call::Consume { queue, offset, value, .. } = operation.call {
@@ -119,23 +89,20 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], mode: Mode) 
             continue;
         }
         let until = operation.returned.unwrap_or(u64::MAX);
-        let is_near = |fault: &Span<'_>| {
-            fault.from <= until && operation.invoked <= fault.to.saturating_add(AFTERMATH_US)
-        };
+        let since = operation.invoked.saturating_sub(AFTERMATH_US);
         let names: BTreeSet<u32> = twice.iter().map(|(queue, _)| queue / QUEUES_PER_NAME).collect();
-        let excuses = |fault: &Span<'_>| {
-            if value & DEAD != 0 {
-                return excuses_dead_letter(fault, mode);
-            }
-            // Faults aim at the leader of the first broker name. For the other names, its process may be only an endpoint.
-            let is_endpoint_lost = names.last() > Some(&0) && DEATHS.contains(&fault.nemesis);
-            names.len() == twice.len()
-                || is_endpoint_lost
-                || is_excuse(fault, mode)
-                || may_give_up(fault, operation.invoked, until)
+        let (name, is_dead) = (names.last().copied().unwrap_or(0), value & DEAD != 0);
+        let of_fault = |fault: &Span| match fault.effect? {
+            // A dead letter is no retry of a send: its request is served again unless the message was acknowledged.
+            Effect::Crash | Effect::PowerCut | Effect::SlowDisk if is_dead => Some(Excuse::DeadLetter),
+            _ if !is_dead && names.len() == twice.len() => Some(Excuse::OtherBrokerName),
+            _ if may_give_up(fault, operation.invoked, until) => Some(Excuse::ClientGaveUp),
+            _ => excuse_of(fault, incidents.mode, name == 0),
         };
-        let is_excused = faults.iter().any(|fault| is_near(fault) && excuses(fault));
-        finding.documented(is_excused, "stored twice", || {
+        let has_failed = incidents.losses(name, operation.invoked..=until, until, 0).next().is_some();
+        let mut near = incidents.spans.iter().filter(|fault| fault.overlaps(since, until));
+        let excuse = Excuse::DeadLetter.when(is_dead && has_failed).or_else(|| near.find_map(of_fault));
+        finding.documented(excuse, "stored twice", || {
             format!("value {value}, sent from {} to {until} us, is at {twice:?}", operation.invoked)
         });
     }
@@ -146,7 +113,11 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], mode: Mode) 
 mod tests {
     use super::*;
     use crate::check::Verdict;
-    use crate::history::FaultPhase;
+    use crate::history::{FaultNote, FaultPhase};
+
+    fn check(operations: &[Operation], faults: &[(u64, FaultNote)], mode: Mode) -> Finding {
+        super::check(operations, &Incidents::new(mode, faults, Vec::new()))
+    }
 
     fn operation(call: Call, invoked: u64, returned: u64) -> Operation {
         let returned = Some(returned);
@@ -203,6 +174,10 @@ mod tests {
         run[2].call = Call::Consume { consumer: 0, queue: QUEUES_PER_NAME, offset: 4, value: 7 };
         assert_eq!(check(&run, &fault(1, "Transfer", 9_999_000), Mode::Raft).verdict, Verdict::Valid);
         assert_eq!(check(&run, &[], Mode::Raft).verdict, Verdict::Invalid);
+        assert_eq!(
+            check(&run, &fault(1, "Kill(NameServer)", 9_999_000), Mode::Raft).verdict,
+            Verdict::Invalid
+        );
     }
 
     #[test]
@@ -219,6 +194,8 @@ mod tests {
                 assert_eq!(twice(&fault(merged), Mode::Raft), Verdict::Invalid, "{merged}");
             }
             assert_eq!(twice(&fault("Kill(Leader)"), Mode::SyncMaster), Verdict::Valid);
+            assert_eq!(twice(&fault("Kill(Leader)"), Mode::AsyncMaster), Verdict::Invalid);
+            assert_eq!(twice(&fault("Kill(Any)"), Mode::SingleSync), Verdict::Invalid);
             assert_eq!(twice(&fault("Transfer"), Mode::SyncMaster), Verdict::Invalid);
             assert_eq!(twice(&fault("Stop(Any)"), Mode::SyncMaster), Verdict::Valid);
             assert_eq!(twice(&fault("Stop(Any)"), Mode::AsyncMaster), Verdict::Invalid);
@@ -230,5 +207,15 @@ mod tests {
                 assert_eq!(twice(&both.concat(), Mode::Raft), Verdict::Valid, "{cut}");
             }
         }
+    }
+
+    #[test]
+    fn a_fault_excuses_a_duplicate_only_if_it_is_named_and_near() {
+        let verdict = |nemesis, at| check(&run(100, &[3, 4]), &fault(1, nemesis, at), Mode::Raft).verdict;
+        for nemesis in ["Meteor", "Reconfigure(All)", "SlowBucket", "Neighbour", "rolling-restart"] {
+            assert_eq!(verdict(nemesis, 9_999_000), Verdict::Invalid, "{nemesis}");
+        }
+        let is_valid = |at| verdict("Partition", at) == Verdict::Valid;
+        assert_eq!([3_999_999, 4_000_000, 10_000_100, 10_000_101].map(is_valid), [false, true, true, false]);
     }
 }

@@ -1,31 +1,112 @@
-//! When each fault of a run began and ended.
+//! When each fault of a run began and ended, and what it does to brokers.
+//!
+//! Always true: a fault that [`EFFECTS`] does not name excuses nothing.
 
 use std::collections::BTreeMap;
 
 use crate::history::{FaultNote, FaultPhase};
+use crate::view::Member;
 
-/// A group that has followed the wrong clocks of its majority keeps their time until it has compared them again: a second until the
-/// comparison, and a second for the answers.
-pub(super) const CLOCKS_COMPARED_WITHIN: u64 = 2_000_000;
+/// What a fault does, as far as the guarantees distinguish it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    /// A broker's process ends without a shutdown.
+    Crash,
+    /// The same, and its disk loses what was not synced.
+    PowerCut,
+    /// A broker shuts down.
+    Stop,
+    /// The leader is asked to hand over.
+    Transfer,
+    /// Links lose packets or connections.
+    Cut,
+    /// A process stands still, or its links are slow.
+    Lag,
+    /// A disk is slow, or hangs.
+    SlowDisk,
+    /// A disk is full.
+    FullDisk,
+    /// A wall clock jumps or drifts.
+    Clock,
+}
+
+/// The faults of each effect: the simulator's without their targets, and then those of `jepsen`, where `*` stands for any ending.
+const EFFECTS: [(Effect, &str); 9] = [
+    (
+        Effect::Crash,
+        "Kill KillMidway KillInStop KillInStart FailedSync Unreadable FlippedBit DamagedLogs DamagedQueues \
+         SegmentsRemoved WrongClock Unmounted QueueFilesLost StaleTables SnapshotFromReplay OtherKeys Replace \
+         LeftBehind Found kill-* fsync-eio-* wipe-follower bitflip-follower truncate-follower stale-follower \
+         unreadable-follower replace-replica retention-lag found-group take-over two-take-overs",
+    ),
+    (Effect::PowerCut, "PowerCut ElectorsPowerCut DamagedEnd power-*"),
+    (Effect::Stop, "Stop stop-* rolling-*"),
+    (Effect::Transfer, "Transfer move-site"),
+    (
+        Effect::Cut,
+        "Partition LeaderAlone OneWay LeaderHalfDeaf LeaderElected partition-* lossy-links reset-storm half-open",
+    ),
+    (Effect::Lag, "Pause Swapping SlowLinks SlowMachine pause-* slow-links slow-leader thin-links"),
+    (Effect::SlowDisk, "SlowDisk HangingDisk fsync-slow-*"),
+    (Effect::FullDisk, "FullDisk Neighbour disk-full-*"),
+    (Effect::Clock, FaultNote::CLOCK_JUMP),
+];
 
 /// One fault, in microseconds since the run began.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span<'a> {
-    pub(super) nemesis: &'a str,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Span {
+    pub(super) nemesis: String,
+    pub(super) effect: Option<Effect>,
+    pub(super) nodes: Vec<Member>,
     pub(super) from: u64,
     /// The largest number if it never ended.
     pub(super) to: u64,
 }
 
+impl Span {
+    /// Whether it lasted at some time between these two.
+    pub(super) fn overlaps(&self, from: u64, to: u64) -> bool {
+        self.from <= to && from <= self.to
+    }
+}
+
 /// The faults that struck, by their numbers.
-pub(super) fn spans(faults: &[(u64, FaultNote)]) -> Vec<Span<'_>> {
-    let mut spans: BTreeMap<u32, Span<'_>> = BTreeMap::new();
-    for (at, note) in faults.iter().filter(|(_, note)| note.phase != FaultPhase::Skipped) {
-        let begun = Span { nemesis: &note.nemesis, from: *at, to: u64::MAX };
-        let span = spans.entry(note.id).or_insert(begun);
-        if note.phase == FaultPhase::Healed {
-            span.to = *at;
+pub(super) fn spans(faults: &[(u64, FaultNote)]) -> Vec<Span> {
+    let mut spans: BTreeMap<u32, Span> = BTreeMap::new();
+    for (at, FaultNote { id, nemesis, phase, nodes, .. }) in faults.iter().cloned() {
+        match phase {
+            FaultPhase::Installed | FaultPhase::Indeterminate => {
+                spans.insert(id, Span { effect: effect(&nemesis), nemesis, nodes, from: at, to: u64::MAX });
+            }
+            FaultPhase::Healed => _ = spans.entry(id).and_modify(|span| span.to = at),
+            FaultPhase::Skipped => {}
         }
     }
     spans.into_values().collect()
+}
+
+fn effect(nemesis: &str) -> Option<Effect> {
+    let (kind, target) = nemesis.split_once('(').unwrap_or((nemesis, ""));
+    let is_it = |name: &str| name.strip_suffix('*').map_or(name == kind, |prefix| kind.starts_with(prefix));
+    let (effect, _) = EFFECTS.iter().find(|(_, names)| names.split(' ').any(is_it))?;
+    (target != "NameServer)").then_some(*effect)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_named_faults_of_brokers_have_an_effect() {
+        assert_eq!(["Kill(Any)", "kill-follower", "Found"].map(effect), [Some(Effect::Crash); 3]);
+        assert_eq!(["Kill(NameServer)", "KillSoftly", "Reconfigure(All)", ""].map(effect), [None; 4]);
+    }
+
+    #[test]
+    fn a_skipped_fault_has_no_span() {
+        let note = |phase| {
+            (1, FaultNote { id: 1, nemesis: "kill-all".into(), phase, nodes: vec![], what: String::new() })
+        };
+        assert_eq!(spans(&[FaultPhase::Skipped, FaultPhase::Healed].map(note)), []);
+    }
 }

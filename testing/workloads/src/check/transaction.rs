@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::finding::Finding;
+use super::loss::Promise;
+use super::{Excuse, Finding};
 use crate::history::{Call, Operation, Outcome};
 
-/// Judges a run of the transaction workload. `keeps_all`: the mode loses no acknowledged message.
-pub fn check(operations: &[Operation], keeps_all: bool) -> Finding {
+/// Judges a run of the transaction workload. `power_cuts` are the times at which `promise` allows a loss.
+pub fn check(operations: &[Operation], promise: Promise, power_cuts: &[u64]) -> Finding {
     let mut finding = Finding::new("transaction");
     let mut places: HashMap<u64, BTreeSet<(u32, u64)>> = HashMap::new();
     for operation in operations {
@@ -22,7 +23,10 @@ pub fn check(operations: &[Operation], keeps_all: bool) -> Finding {
         let detail = || format!("value {value} stands at {delivered:?}");
         match delivered.len() {
             0 if commits && operation.outcome == Outcome::Ok => {
-                finding.documented(!keeps_all, "committed and not delivered", detail);
+                // The commit may be what was lost, and a check-back can bring it at any time.
+                let may_be_lost =
+                    promise != Promise::KeepsAll && power_cuts.iter().any(|at| operation.invoked <= *at);
+                finding.documented(Excuse::PowerCut.when(may_be_lost), "committed and not delivered", detail);
             }
             0 => {}
             _ if !commits => finding.anomaly("rolled back and delivered", detail),
@@ -74,7 +78,7 @@ mod tests {
         use Outcome::{Fail, Ok, Unknown};
         let whole =
             [half(1, true, Ok), half(2, false, Ok), half(3, true, Unknown), delivery(1, 0), delivery(1, 0)];
-        let finding = check(&whole, true);
+        let finding = check(&whole, Promise::KeepsAll, &[5]);
         assert_eq!((finding.verdict, finding.of("committed")), (Verdict::Valid, 1));
         for (wrong, name) in [
             (vec![half(1, true, Ok)], "committed and not delivered"),
@@ -83,8 +87,17 @@ mod tests {
             (vec![half(1, true, Fail), delivery(1, 0)], "refused but delivered"),
             (vec![delivery(1, 0)], "phantom"),
         ] {
-            let finding = check(&wrong, true);
+            let finding = check(&wrong, Promise::KeepsAll, &[5]);
             assert_eq!((finding.verdict, finding.of(name)), (Verdict::Invalid, 1), "{name}");
         }
+    }
+
+    #[test]
+    fn only_a_later_power_cut_excuses_a_lost_transaction() {
+        let run = [Operation { invoked: 1, ..half(1, true, Outcome::Ok) }];
+        let lost = |at| {
+            check(&run, Promise::MayLoseLast { window_ms: 500 }, &[at]).of("committed and not delivered")
+        };
+        assert_eq!([0, 1].map(lost), [1, 0]);
     }
 }

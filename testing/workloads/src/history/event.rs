@@ -126,6 +126,11 @@ pub enum Call {
         /// Its value.
         value: u64,
     },
+    /// An orderly consumer relies on the lock of a queue (invoke: the broker has granted it, ok: the consumer renews or releases it).
+    Lock {
+        /// Dense number of the queue.
+        queue: u32,
+    },
     /// Answer that a message is done. A consumer that got no answer repeats it.
     Acknowledge {
         /// The message's queue.
@@ -240,7 +245,7 @@ pub struct FaultNote {
     pub nemesis: String,
     /// Its phase.
     pub phase: FaultPhase,
-    /// The nodes it struck.
+    /// The members that it struck.
     pub nodes: Vec<u32>,
     /// A description for people.
     pub what: String,

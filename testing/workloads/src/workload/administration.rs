@@ -11,10 +11,10 @@ use protocol::{RemotingCommand, RequestCode};
 use super::field::{Field, Target};
 use super::wire::Wire;
 use crate::Dice;
-use crate::check::Finding;
 use crate::check::register::{SearchLimits, check};
-use crate::history::{Call, Ended, Key, Operation};
-use crate::view::{ClusterView, Mode};
+use crate::check::{Excuse, Finding, Incidents, Verdict};
+use crate::history::{Call, Ended, Key, Operation, Outcome};
+use crate::view::ClusterView;
 
 /// Time between two steps.
 const RESTS: Duration = Duration::from_millis(50);
@@ -54,17 +54,28 @@ pub async fn administer(field: Field) {
 }
 
 /// Judges the registers of these topics and groups.
-pub fn check_administration(operations: &[Operation], mode: Mode) -> Finding {
+pub fn check_administration(operations: &[Operation], incidents: &Incidents) -> Finding {
     let is_progress = |operation: &&Operation| match &operation.call {
         Call::Write { key, .. } | Call::Read { key } => key.0.starts_with(PROGRESS),
         _ => false,
     };
-    let operations: Vec<Operation> = operations.iter().filter(is_progress).cloned().collect();
+    let has_light_queues = operations.iter().any(|operation| matches!(operation.call, Call::Light(_)));
+    let mut operations: Vec<Operation> = operations.iter().filter(is_progress).cloned().collect();
     if operations.is_empty() {
         return Finding::new("administration");
     }
-    let limits = SearchLimits { offsets_may_go_back: !mode.is_raft(), ..SearchLimits::default() };
-    Finding { checker: "administration".to_owned(), ..check(&operations, limits) }
+    let mut finding = check(&operations, incidents, SearchLimits::default());
+    let lost = incidents.light_queues_rebuilt().filter(|_| has_light_queues);
+    if let (Verdict::Invalid, Some(lost)) = (finding.verdict, lost) {
+        // A loss epoch may have begun (docs/adr/0069), and this client commits without pulling.
+        let may_be_ignored = |commit: &&mut Operation| {
+            commit.call.is_write() && commit.outcome == Outcome::Ok && commit.returned >= Some(lost)
+        };
+        operations.iter_mut().filter(may_be_ignored).for_each(|commit| commit.outcome = Outcome::Unknown);
+        finding = check(&operations, incidents, SearchLimits::default());
+        finding.excuse(Excuse::CommitIgnored);
+    }
+    Finding { checker: "administration".to_owned(), ..finding }
 }
 
 struct Tool {
@@ -147,5 +158,32 @@ impl Tool {
     fn is_done(&mut self, ended: &Ended) -> bool {
         self.target.learn(ended);
         matches!(ended, Ended::Ok(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{Answer, LightCall};
+    use crate::view::Mode;
+
+    #[test]
+    fn a_commit_may_be_ignored_only_after_a_classic_broker_has_lost_its_light_queues() {
+        let done = |at, call, answer| {
+            let (returned, outcome, answer) = (Some(at), Outcome::Ok, Some(answer));
+            Operation { op: at, process: 0, invoked: at, returned, outcome, call, answer, error: None }
+        };
+        let key = || Key(PROGRESS.to_owned());
+        let run = [
+            done(1, Call::Light(LightCall::Pop { group: 0 }), Answer::Done),
+            done(5, Call::Write { key: key(), value: 1 }, Answer::Done),
+            done(9, Call::Read { key: key() }, Answer::Value(None)),
+        ];
+        let is_valid = |run: &[Operation], mode, at| {
+            let incidents = Incidents::none(mode).with_fault("QueueFilesLost(Any)", &[0], at, at);
+            check_administration(run, &incidents).verdict == Verdict::Valid
+        };
+        assert_eq!([5, 6].map(|at| is_valid(&run, Mode::SingleSync, at)), [true, false]);
+        assert!(!is_valid(&run, Mode::Raft, 5) && !is_valid(&run[1..], Mode::SingleSync, 5));
     }
 }

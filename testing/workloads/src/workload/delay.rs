@@ -29,6 +29,9 @@ const TIME_MAX_MS: u64 = 8_000;
 /// `broker/src/timer`.
 const TIMERS_BATCH: u64 = 2_048;
 
+/// A classic broker saves the progress of its delay levels this often. Source: `flushDelayOffsetInterval`.
+const LEVELS_SAVED_WITHIN_US: u64 = 10_000_000;
+
 /// The next leader repeats deliveries before it delivers messages that are due this much later.
 const REPEATED_WITHIN_US: u64 = 15_000_000;
 
@@ -62,12 +65,15 @@ impl DelayedBy {
         }
     }
 
-    /// How many messages may come twice.
-    fn repeats_max(self, faults: usize) -> u64 {
+    fn rules(self) -> DelayRules {
+        let rules = DelayRules { early_us: EARLY_US, ..DelayRules::default() };
         match self {
-            Self::Level if faults > 0 => u64::MAX,
-            Self::Level => 0,
-            Self::Time => TIMERS_BATCH * faults as u64,
+            Self::Level => DelayRules { saved_within_us: LEVELS_SAVED_WITHIN_US, ..rules },
+            Self::Time => DelayRules {
+                repeats_max: Some(TIMERS_BATCH),
+                repeated_within_us: Some(REPEATED_WITHIN_US),
+                ..rules
+            },
         }
     }
 }
@@ -97,9 +103,7 @@ impl Workload for DelayWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        let repeats_max = self.by.repeats_max(run.faults.len());
-        let repeated_within_us = (self.by == DelayedBy::Time).then_some(REPEATED_WITHIN_US);
-        vec![check(run.operations, DelayRules { repeats_max, early_us: EARLY_US, repeated_within_us })]
+        vec![check(run.operations, &run.incidents, self.by.rules())]
     }
 }
 

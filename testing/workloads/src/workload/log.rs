@@ -67,8 +67,7 @@ impl Workload for LogWorkload {
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
         let rules = LogRules { retention: run.retention, exact_tails: true, ..run.gaps() };
         let history = LogHistory::from_operations(run.operations, run.drains);
-        let strikes: Vec<u64> = run.faults.iter().map(|(at, _)| *at).collect();
-        let (history, documented) = loss::excuse(history, run.promise, &strikes);
+        let (history, documented) = loss::excuse(history, run.promise, &loss::power_cuts(&run.incidents));
         vec![log::check(&history, rules), documented]
     }
 }

@@ -31,9 +31,9 @@ pub use field::{Field, Tally};
 pub use observer::observe;
 pub use wire::{Extra, Wire};
 
-use crate::check::Finding;
 use crate::check::log::{Drain, LogRules};
 use crate::check::loss::Promise;
+use crate::check::{Finding, Incidents};
 use crate::history::{FaultNote, Operation};
 use crate::view::Mode;
 
@@ -57,6 +57,8 @@ pub struct Run<'a> {
     pub operations: &'a [Operation],
     /// All faults.
     pub faults: &'a [(u64, FaultNote)],
+    /// What happened to the brokers.
+    pub incidents: Incidents,
     /// The messages that every source has at the end.
     pub drains: Vec<Drain>,
     /// What the mode promises under these faults.

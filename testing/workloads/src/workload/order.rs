@@ -51,7 +51,7 @@ impl Workload for OrderWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        vec![order::check(run.operations)]
+        vec![order::check(run.operations), order::check_locks(run.operations, &run.incidents)]
     }
 }
 
@@ -117,6 +117,8 @@ impl Orderly {
                 self.field.rest(Duration::from_millis(200)).await;
                 continue;
             };
+            let rely = |&queue: &u32| self.field.recorder.invoke(self.process, Call::Lock { queue });
+            let locks: Vec<u64> = held.iter().map(rely).collect();
             let renew_at = Instant::now() + RENEWS;
             while Instant::now() < renew_at && !self.field.stopped() {
                 let mut idle = true;
@@ -126,6 +128,9 @@ impl Orderly {
                 if idle {
                     self.field.rest(Duration::from_millis(50)).await;
                 }
+            }
+            for op in locks {
+                self.field.recorder.complete(self.process, op, &Ended::Ok(Answer::Done));
             }
         }
         self.wire.unlock(self.target.next(), &self.name, GROUP, &wanted).await;

@@ -66,8 +66,8 @@ impl Workload for PopWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        let rules = pop::PopRules::new(run.mode.is_raft(), INVISIBLE - HEARD_WITHIN);
-        vec![pop::check(run.operations, run.faults, rules)]
+        let rules = pop::PopRules::new(INVISIBLE - HEARD_WITHIN);
+        vec![pop::check(run.operations, &run.incidents, rules)]
     }
 }
 

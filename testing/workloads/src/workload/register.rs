@@ -13,7 +13,6 @@ use crate::check::Finding;
 use crate::check::log::Drain;
 use crate::check::register::{SearchLimits, check};
 use crate::history::{Answer, Call, Ended, Key};
-use crate::view::Mode;
 
 /// Lanes. With more, the search takes too long.
 const LANES: u32 = 6;
@@ -52,10 +51,7 @@ impl Workload for RegisterWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        // The founding of a group corrects offsets as the start of a master does.
-        let offsets_may_go_back = !run.mode.is_raft() || run.mode == Mode::Founding;
-        let limits = SearchLimits { offsets_may_go_back, ..SearchLimits::default() };
-        vec![check(run.operations, limits)]
+        vec![check(run.operations, &run.incidents, SearchLimits::default())]
     }
 }
 

@@ -16,8 +16,8 @@ use super::reader::{self, READERS};
 use super::wire::{SUCCESS, Wire, number};
 use super::{Boxed, Run, Workload, body, pop};
 use crate::Dice;
-use crate::check::Finding;
 use crate::check::log::{self, Drain, LogHistory};
+use crate::check::{Excuse, Finding};
 use crate::history::{Answer, Call, Ended, FaultNote, Placed};
 use crate::stored::{Kept, records};
 use crate::view::{Member, topic_request};
@@ -63,8 +63,16 @@ struct Acknowledged {
 struct Anomaly {
     kind: &'static str,
     detail: String,
-    /// The beginning of the name of a nemesis that explains it.
-    unless: Option<&'static str>,
+    at: u64,
+    /// The beginning of the name of a nemesis that explains it from then on, and the excuse.
+    unless: Option<(&'static str, Excuse)>,
+}
+
+impl Anomaly {
+    fn excuse(&self, faults: &[(u64, FaultNote)]) -> Option<Excuse> {
+        let (nemesis, excuse) = self.unless?;
+        excuse.when(faults.iter().any(|(at, note)| *at <= self.at && note.nemesis.starts_with(nemesis)))
+    }
 }
 
 impl Workload for TieredWorkload {
@@ -109,11 +117,10 @@ impl Workload for TieredWorkload {
 
     fn check(&self, mut run: Run<'_>) -> Vec<Finding> {
         let mut finding = Finding::new("tiered");
-        let has_struck = |name: &str| run.faults.iter().any(|(_, note)| note.nemesis.starts_with(name));
         let mut anomalies = std::mem::take(&mut lock(&self.shared).anomalies);
         anomalies.retain(|anomaly| !(run.leaves_out && anomaly.kind == HOLE));
-        for anomaly in anomalies.into_iter().filter(|anomaly| !anomaly.unless.is_some_and(has_struck)) {
-            finding.anomaly(anomaly.kind, || anomaly.detail);
+        for anomaly in anomalies {
+            finding.documented(anomaly.excuse(run.faults), anomaly.kind, || anomaly.detail);
         }
         let history = LogHistory::from_operations(run.operations, std::mem::take(&mut run.drains));
         let mut findings = vec![log::check(&history, run.gaps()), finding];
@@ -280,7 +287,7 @@ impl Client {
         let found = self.wire.find(member, &key).await?;
         if found.is_empty() {
             // A broker answers from a local index that it is still rebuilding.
-            let unless = Some(FaultNote::QUEUE_FILES_LOST);
+            let unless = Some((FaultNote::QUEUE_FILES_LOST, Excuse::IndexRebuilt));
             self.note("not found by key", format!("{key} of {message:?} at n{member}"), unless);
         } else if !matches!(&found[..], [kept] if message.is(kept)) {
             self.note("wrong bytes", format!("{key} of {message:?} finds {found:?} at n{member}"), None);
@@ -295,7 +302,7 @@ impl Client {
         let found = first..self.offset_at(member, queue, after_ms + CLOCKS_DIFFER_MS).await?;
         if !found.contains(&offset) {
             let detail = format!("the times of {message:?} have the offsets {found:?} at n{member}");
-            self.note("not found by time", detail, Some(FaultNote::CLOCK_JUMP));
+            self.note("not found by time", detail, Some((FaultNote::CLOCK_JUMP, Excuse::TimesUnordered)));
         }
         Some(())
     }
@@ -321,9 +328,10 @@ impl Client {
         lock(&self.shared).acknowledged.values().copied().collect()
     }
 
-    fn note(&self, kind: &'static str, detail: String, unless: Option<&'static str>) {
-        let detail = format!("{detail}, at {} us", self.field.recorder.now());
-        lock(&self.shared).anomalies.push(Anomaly { kind, detail, unless });
+    fn note(&self, kind: &'static str, detail: String, unless: Option<(&'static str, Excuse)>) {
+        let at = self.field.recorder.now();
+        let detail = format!("{detail}, at {at} us");
+        lock(&self.shared).anomalies.push(Anomaly { kind, detail, at, unless });
     }
 }
 
@@ -346,4 +354,22 @@ async fn wait(deadline: Instant, error: impl FnOnce() -> String) -> Result<(), S
 
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::FaultPhase;
+
+    #[test]
+    fn only_an_earlier_fault_of_its_kind_excuses_a_failed_lookup() {
+        let unless = Some((FaultNote::QUEUE_FILES_LOST, Excuse::IndexRebuilt));
+        let anomaly = Anomaly { kind: "not found by key", detail: String::new(), at: 5, unless };
+        let excuse = |at, nemesis: &str| {
+            let (nemesis, phase) = (nemesis.to_owned(), FaultPhase::Installed);
+            anomaly.excuse(&[(at, FaultNote { id: 0, nemesis, phase, nodes: vec![0], what: String::new() })])
+        };
+        assert_eq!(excuse(5, "QueueFilesLost(Any)"), Some(Excuse::IndexRebuilt));
+        assert_eq!([excuse(6, "QueueFilesLost(Any)"), excuse(5, "Kill(Any)")], [None; 2]);
+    }
 }

@@ -19,7 +19,7 @@ use super::wire::Wire;
 use super::{Boxed, Run, Workload, body};
 use crate::check::Finding;
 use crate::check::log::Drain;
-use crate::check::loss::Promise;
+use crate::check::loss::power_cuts;
 use crate::check::transaction::check;
 use crate::history::{Answer, Call, Ended, Placed};
 use crate::view::Member;
@@ -73,7 +73,7 @@ impl Workload for TransactionWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        vec![check(run.operations, run.promise == Promise::KeepsAll)]
+        vec![check(run.operations, run.promise, &power_cuts(&run.incidents))]
     }
 }
 

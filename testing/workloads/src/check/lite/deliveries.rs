@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::faults::Faults;
 use super::layout::{
     GROUPS, Group, HIDDEN_MAX_MS, INHERITED_LEASE_MS, INVISIBLE_MS, LEASE_MS, Model, RETRIES_MAX,
 };
 use super::messages::Messages;
 use super::subscriptions::Subscriptions;
 use super::{SECOND, got, returned};
-use crate::check::Finding;
+use crate::check::{Excuse, Finding, Incidents};
 use crate::history::{Answer, Call, LightCall, Operation, Outcome};
 
 /// A broker counts whole milliseconds, so that it may end an invisible time so much earlier.
@@ -93,7 +92,7 @@ pub(super) struct GroupHistory<'a> {
     heartbeats: HashMap<u32, Vec<&'a Operation>>,
     subscriptions: Subscriptions<'a>,
     messages: &'a Messages<'a>,
-    faults: &'a Faults<'a>,
+    incidents: &'a Incidents,
 }
 
 impl<'a> GroupHistory<'a> {
@@ -101,7 +100,7 @@ impl<'a> GroupHistory<'a> {
         number: usize,
         operations: &'a [Operation],
         messages: &'a Messages<'a>,
-        faults: &'a Faults<'a>,
+        incidents: &'a Incidents,
     ) -> Self {
         let (mut pops, mut answered) = (Vec::new(), HashMap::new());
         let (mut given_up, mut dead) = (HashMap::new(), HashSet::new());
@@ -170,7 +169,7 @@ impl<'a> GroupHistory<'a> {
             }
         }
         deliveries.values_mut().for_each(|of_queue| of_queue.sort_by_key(|one| returned(one.pop)));
-        let subscriptions = Subscriptions::of(number, operations, faults);
+        let subscriptions = Subscriptions::of(number, operations, incidents);
         Self {
             group: &GROUPS[number],
             pops,
@@ -181,7 +180,7 @@ impl<'a> GroupHistory<'a> {
             heartbeats,
             subscriptions,
             messages,
-            faults,
+            incidents,
         }
     }
 
@@ -231,7 +230,7 @@ impl<'a> GroupHistory<'a> {
             };
             let has_attempts_left = deliveries.iter().filter(|one| one.has(position)).count() <= RETRIES_MAX
                 && !self.pops.iter().any(is_unseen)
-                && self.faults.is_calm(stored.sent, passed);
+                && self.incidents.is_calm(stored.sent, passed);
             if has_attempts_left && !self.given_up.contains_key(&position) {
                 finding.anomaly("a dead letter with attempts left", || {
                     format!("{} got {position} of queue {queue} at most {RETRIES_MAX} times", self.group.name)
@@ -288,11 +287,11 @@ impl<'a> GroupHistory<'a> {
         for Held { position, acknowledgement, .. } in &delivery.messages {
             let Some(done) = acknowledgement.filter(|done| done.outcome == Outcome::Ok) else { return };
             done_at = returned(done).max(done_at);
-            is_excused |= self.faults.may_forget(returned(done));
+            is_excused |= self.incidents.classic_may_forget(returned(done), u64::MAX);
             if let Some(again) =
                 later.iter().find(|again| again.pop.invoked > done_at && again.has(*position))
             {
-                report(finding, is_excused, "came again after its acknowledgement", || {
+                finding.documented(Excuse::PopUnsaved.when(is_excused), "came again after its acknowledgement", || {
                     let (name, at) = (self.group.name, returned(again.pop));
                     format!(
                         "{name} finished {position} of queue {queue} at {done_at} us, and got it at {at} us"
@@ -313,10 +312,15 @@ impl<'a> GroupHistory<'a> {
             return;
         }
         let mut requests = one.hides().chain(one.renewals.iter().copied()).chain([one.pop]);
-        let is_forgotten = requests.any(|request| self.faults.may_forget(returned(request)));
+        let is_forgotten = requests
+            .any(|request| self.incidents.classic_may_forget(returned(request), next_arrived.max(arrived)));
         // Brokers measure the invisible time with the wall clock.
-        let is_early = self.faults.has_jump(one.pop.invoked.min(next.pop.invoked), next_arrived);
-        report(finding, is_forgotten || is_early, "two holders", || {
+        let of_clock = self.incidents.clock_excuse(
+            one.pop.invoked.min(next.pop.invoked),
+            next_arrived,
+            until - next_arrived,
+        );
+        finding.documented(Excuse::PopUnsaved.when(is_forgotten).or(of_clock), "two holders", || {
             let (name, first, second) = (self.group.name, one.pop.process, next.pop.process);
             format!(
                 "{first} of {name} holds queue {queue} until {until} us, and {second} got it at {next_arrived} us"
@@ -344,7 +348,7 @@ impl<'a> GroupHistory<'a> {
                 let failed = failed.filter(|done| self.group.is_push && done.outcome != Outcome::Ok);
                 heartbeats.into_iter().flatten().copied().chain(failed).any(may_renew)
             };
-            if !self.faults.is_calm(from.saturating_sub(inherited), to)
+            if !self.incidents.is_calm(from.saturating_sub(inherited), to)
                 || unanswered.iter().any(|other| may_block(other))
             {
                 continue;
@@ -372,9 +376,4 @@ impl<'a> GroupHistory<'a> {
             }
         }
     }
-}
-
-/// Only counts what a fault excuses: a finding keeps few details, and these would leave no room for those of anomalies.
-fn report(finding: &mut Finding, is_excused: bool, kind: &str, detail: impl FnOnce() -> String) {
-    if is_excused { finding.count("excused by a fault") } else { finding.anomaly(kind, detail) }
 }

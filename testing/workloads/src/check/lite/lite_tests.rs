@@ -2,7 +2,9 @@
 
 use super::layout::{EXPIRING, LASTING, PLAIN};
 use super::*;
-use crate::history::{FaultPhase, Outcome, Placed, SetAction};
+use crate::check::OutageKind;
+use crate::history::{FaultNote, Outcome, Placed, SetAction};
+use crate::view::Mode;
 
 const SHARED: usize = 0;
 const EXCLUSIVE: usize = 1;
@@ -21,15 +23,14 @@ struct Story {
     group: usize,
     queue: u32,
     operations: Vec<Operation>,
-    faults: Vec<(u64, FaultNote)>,
-    is_logged: bool,
+    incidents: Incidents,
 }
 
 impl Story {
     /// Client 1 subscribes, and the messages 10 and 20 are sent.
     fn of(group: usize) -> Self {
         let queue = if group == OF_EXPIRING { EXPIRING.start } else { LASTING.start };
-        let story = Self { group, queue, operations: Vec::new(), faults: Vec::new(), is_logged: true };
+        let story = Self { group, queue, operations: Vec::new(), incidents: Incidents::none(Mode::Raft) };
         story.set(0, 1, SetAction::Add).send(10, 10).send(20, 20)
     }
 
@@ -93,21 +94,24 @@ impl Story {
         self.with(at, 9, Call::Light(LightCall::LogStart { node: 0 }), Answer::End(start))
     }
 
-    fn fault(mut self, at: u64, nemesis: &str) -> Self {
-        for (at, phase) in [(at, FaultPhase::Installed), (at + 10, FaultPhase::Healed)] {
-            let note =
-                FaultNote { id: 0, nemesis: nemesis.to_owned(), phase, nodes: vec![], what: String::new() };
-            self.faults.push((1_000 * at, note));
+    fn fault(self, at: u64, nemesis: &str) -> Self {
+        Self { incidents: self.incidents.with_fault(nemesis, &[0], 1_000 * at, 1_000 * (at + 10)), ..self }
+    }
+
+    fn crash(self, at: u64) -> Self {
+        Self {
+            incidents: self.incidents.with_outage(OutageKind::Crash, 1_000 * at, 1_000 * (at + 10)),
+            ..self
         }
+    }
+
+    fn classic(mut self) -> Self {
+        self.incidents.mode = Mode::SingleSync;
         self
     }
 
-    fn classic(self) -> Self {
-        Self { is_logged: false, ..self }
-    }
-
     fn has(&self, kind: &str) -> bool {
-        check(&self.operations, &self.faults, self.is_logged).of(kind) > 0
+        check(&self.operations, &self.incidents).of(kind) > 0
     }
 }
 
@@ -115,7 +119,7 @@ const BOTH: &[(u64, u64)] = &[(10, 0), (20, 1)];
 
 #[test]
 fn every_group_must_reach_the_end_of_each_lite_topic() {
-    let lacking = |story: Story| check(&story.operations, &[], true).of("never delivered");
+    let lacking = |story: Story| check(&story.operations, &story.incidents).of("never delivered");
     assert_eq!(lacking(Story::of(SHARED).pop(100, 1, &[(10, 0)])), 4);
     assert_eq!(lacking(Story::of(SHARED).pop(100, 1, BOTH)), 3);
 }
@@ -167,17 +171,19 @@ fn a_delivery_blocks_its_lite_topic_until_each_message_is_done_or_visible() {
     assert!(!is_early(held().hide(200, 10, 8_000, false).ended(Outcome::Unknown), 8_000));
     assert!(is_early(held().hide(200, 10, 500, false), 800));
     assert!(!is_early(held().hide(200, 10, 500, true), 800));
-    assert!(!is_early(held().fault(150, FaultNote::CLOCK_JUMP), 200));
+    let jumped = || held().fault(150, FaultNote::CLOCK_JUMP);
+    assert!(!is_early(jumped().classic(), 200) && is_early(jumped(), 200) && !is_early(jumped(), 5_000));
 }
 
 #[test]
-fn only_a_classic_broker_may_forget_and_only_at_a_fault() {
+fn only_a_classic_broker_may_forget_and_only_at_a_crash() {
     let held = Story::of(SHARED).pop(100, 1, BOTH).pop(3_000, 2, BOTH);
     let done = Story::of(SHARED).pop(100, 1, BOTH).ack(110, 10).pop(30_000, 1, BOTH);
     for (story, kind) in [(held, TWO_HOLDERS), (done, AGAIN)] {
-        assert!(story.clone().fault(1_000, "kill").has(kind), "{kind}");
-        assert!(story.clone().classic().fault(20_000, "kill").has(kind), "{kind}");
-        assert!(!story.classic().fault(1_000, "kill").has(kind), "{kind}");
+        assert!(story.clone().crash(1_000).has(kind), "{kind}");
+        assert!(story.clone().classic().crash(20_000).has(kind), "{kind}");
+        assert!(story.clone().classic().fault(1_000, "Kill(NameServer)").has(kind), "{kind}");
+        assert!(!story.classic().crash(1_000).has(kind), "{kind}");
     }
 }
 

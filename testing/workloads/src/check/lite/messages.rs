@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::faults::Faults;
 use super::layout::{EXPIRATION_MS, EXPIRING};
 use super::{got, returned};
-use crate::check::Finding;
+use crate::check::{Excuse, Finding, Incidents};
 use crate::history::{Answer, Call, LightCall, LightMessage, Operation, Outcome};
 
 /// A message that its producer or a consumer knows to be stored.
@@ -28,13 +27,13 @@ pub(super) struct Messages<'a> {
     queues: BTreeMap<u32, Queue>,
     /// Positions at which the log of a replica began, each with a time at which it still began earlier.
     log_starts: Vec<(u64, u64)>,
-    faults: &'a Faults<'a>,
+    incidents: &'a Incidents,
 }
 
 impl<'a> Messages<'a> {
     /// Collects them, and reports those that consumers should not have got.
-    pub(super) fn of(operations: &[Operation], faults: &'a Faults<'a>, finding: &mut Finding) -> Self {
-        let mut messages = Self { queues: BTreeMap::new(), log_starts: log_starts(operations), faults };
+    pub(super) fn of(operations: &[Operation], incidents: &'a Incidents, finding: &mut Finding) -> Self {
+        let mut messages = Self { queues: BTreeMap::new(), log_starts: log_starts(operations), incidents };
         let mut sends: HashMap<(u32, u64), &Operation> = HashMap::new();
         for send in operations {
             let Call::Send { queue, value } = send.call else { continue };
@@ -93,9 +92,9 @@ impl<'a> Messages<'a> {
                     continue;
                 }
                 // Without its files and without a message in the log, nothing says where a queue ended.
-                let mut losses = self.faults.ends_lost(stored[&earlier].sent, stored[&later].known);
+                let mut losses = self.incidents.ends_lost(stored[&earlier].sent, stored[&later].known);
                 if losses.any(|at| self.may_be_deleted(earlier, at)) {
-                    finding.count("excused by a fault");
+                    finding.excuse(Excuse::QueueEndLost);
                     continue;
                 }
                 finding.anomaly("a light offset was given out twice", || {
@@ -114,8 +113,9 @@ impl<'a> Messages<'a> {
     /// Whether a queue with this last message may have expired by that time.
     pub(super) fn may_expire_by(&self, queue: u32, last: &Stored, at: u64) -> bool {
         // Brokers count whole milliseconds.
-        let is_due = last.sent + 1_000 * (EXPIRATION_MS - 1) <= at;
-        EXPIRING.contains(&queue) && (is_due || self.faults.has_jump(last.sent, at))
+        let due = last.sent + 1_000 * (EXPIRATION_MS - 1);
+        EXPIRING.contains(&queue)
+            && (due <= at || self.incidents.clock_excuse(last.sent, at, due - at).is_some())
     }
 
     /// Whether a replica may have deleted this position of its log by that time.

@@ -16,23 +16,19 @@ mod tests;
 use std::collections::HashMap;
 
 use self::deliveries::GroupHistory;
-use self::faults::Faults;
 use self::layout::{GROUPS, PLAIN};
 use self::messages::Messages;
-use super::finding::Finding;
-use crate::history::{Answer, Call, FaultNote, LightCall, LightMessage, Operation};
+use super::incidents::SECOND;
+use super::{Finding, Incidents};
+use crate::history::{Answer, Call, LightCall, LightMessage, Operation};
 
-/// A second, in the unit of a history.
-const SECOND: u64 = 1_000_000;
-
-/// Judges a run. `is_logged` says that no fault makes a broker forget a delivery, an acknowledgement or a subscription.
-pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_logged: bool) -> Finding {
+/// Judges a run. No fault makes a Raft group forget a delivery, an acknowledgement or a subscription.
+pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("lite");
-    let faults = Faults::of(faults, is_logged);
-    let messages = Messages::of(operations, &faults, &mut finding);
+    let messages = Messages::of(operations, incidents, &mut finding);
     messages.check_offsets(&mut finding);
     for group in 0..GROUPS.len() {
-        GroupHistory::of(group, operations, &messages, &faults).check(&mut finding);
+        GroupHistory::of(group, operations, &messages, incidents).check(&mut finding);
     }
     check_pulls(operations, &messages, &mut finding);
     finding

@@ -1,8 +1,8 @@
 //! Which clients of a group certainly have a lite topic in their set, and which certainly do not.
 
-use super::faults::Faults;
 use super::layout::{GROUPS, Model, SILENCE_MAX_MS};
 use super::{SECOND, returned};
+use crate::check::Incidents;
 use crate::history::{Call, LightCall, Operation, Outcome, SetAction};
 
 /// A request without an answer takes effect within this time, or never.
@@ -35,7 +35,7 @@ pub(super) struct Subscriptions<'a> {
 }
 
 impl<'a> Subscriptions<'a> {
-    pub(super) fn of(number: usize, operations: &'a [Operation], faults: &Faults<'_>) -> Self {
+    pub(super) fn of(number: usize, operations: &'a [Operation], incidents: &Incidents) -> Self {
         let change = |operation: &'a Operation| {
             let Call::Light(LightCall::Subscribe { group, action, queues }) = &operation.call else {
                 return None;
@@ -47,7 +47,7 @@ impl<'a> Subscriptions<'a> {
                 queues,
                 from: operation.invoked,
                 to: if is_ok { at } else { at.saturating_add(LINGERS) },
-                is_certain: is_ok && !faults.may_forget(at),
+                is_certain: is_ok && !incidents.classic_may_forget(at, u64::MAX),
             })
         };
         let is_exclusive = GROUPS[number].model == Model::Exclusive;

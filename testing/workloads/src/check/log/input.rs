@@ -102,6 +102,7 @@ impl LogHistory {
                 | Call::Read { .. }
                 | Call::ReplicaState { .. }
                 | Call::LogEnd { .. }
+                | Call::Lock { .. }
                 | Call::Consume { .. }
                 | Call::Acknowledge { .. }
                 | Call::Hide { .. }

@@ -51,9 +51,10 @@ impl Workload for FifoWorkload {
 
 /// Judges a run with an ordered group whose consumers have each message to themselves for at least `held_alone`.
 pub(super) fn check(run: &Run<'_>, held_alone: Duration) -> Vec<Finding> {
-    let rules = pop::PopRules::new(run.mode.is_raft(), held_alone);
+    let rules = pop::PopRules::new(held_alone);
     let rules = pop::PopRules {
         is_effect_known: true,
+        has_names: true,
         is_delivery_logged: run.mode.is_raft(),
         is_ordered: true,
         ..rules
@@ -61,8 +62,8 @@ pub(super) fn check(run: &Run<'_>, held_alone: Duration) -> Vec<Finding> {
     vec![
         order::check(run.operations),
         fifo::check(run.operations),
-        pop::check(run.operations, run.faults, rules),
-        repeats::check(run.operations, run.faults, run.mode),
+        pop::check(run.operations, &run.incidents, rules),
+        repeats::check(run.operations, &run.incidents),
     ]
 }
 

@@ -55,9 +55,9 @@ impl Workload for ReceiveWorkload {
 
 /// Judges a run with an ordinary group whose consumers have each message to themselves for at least `held_alone`.
 pub(super) fn check(run: &Run<'_>, held_alone: Duration) -> Vec<Finding> {
-    let rules = pop::PopRules::new(run.mode.is_raft(), held_alone);
-    let rules = pop::PopRules { is_effect_known: true, ..rules };
-    vec![pop::check(run.operations, run.faults, rules), repeats::check(run.operations, run.faults, run.mode)]
+    let rules = pop::PopRules::new(held_alone);
+    let rules = pop::PopRules { is_effect_known: true, has_names: true, ..rules };
+    vec![pop::check(run.operations, &run.incidents, rules), repeats::check(run.operations, &run.incidents)]
 }
 
 /// What a consumer still does with a message that it has in hand.

@@ -83,7 +83,7 @@ impl Workload for LiteWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        vec![lite::check(run.operations, run.faults, run.mode.is_raft())]
+        vec![lite::check(run.operations, &run.incidents)]
     }
 }
 

@@ -1,0 +1,92 @@
+//! When a run lost its leader or master, from its history.
+//!
+//! Every change of a leader counts as a failover. On a busy machine replicas elect without a fault, and a transfer may run out of time.
+
+use workloads::check::{Outage, OutageKind};
+use workloads::history::{Answer, Call, FaultNote, FaultPhase, Operation};
+use workloads::view::Mode;
+
+use crate::schedule::{FaultKind, Refusal};
+
+/// A leader that is cut off says for less than this that it serves, and one that works says it more often, in microseconds.
+const LEASE_US: u64 = 1_000_000;
+
+/// The outages of the run's broker name.
+pub(super) fn outages(mode: Mode, operations: &[Operation], faults: &[(u64, FaultNote)]) -> Vec<Outage> {
+    let leads = |operation: &Operation| match (&operation.call, &operation.answer) {
+        (Call::ReplicaState { .. }, Some(Answer::ReplicaState { term, leads: true })) => {
+            Some(Sight { term: *term, invoked: operation.invoked, returned: operation.returned? })
+        }
+        _ => None,
+    };
+    let sights: Vec<Sight> = operations.iter().filter_map(leads).collect();
+    let mut outages = failovers(&sights);
+    if !mode.is_raft() {
+        outages.extend(faults.iter().filter_map(|(at, note)| of_master(*at, note, faults)));
+    } else if let (Mode::Founding, Some(first)) = (mode, sights.first()) {
+        // The founding is noted only when it is over.
+        outages.push(Outage { name: 0, kind: OutageKind::Crash, from: 0, to: first.returned });
+    }
+    outages
+}
+
+/// A request that a serving leader has answered.
+struct Sight {
+    term: u64,
+    invoked: u64,
+    returned: u64,
+}
+
+fn failovers(sights: &[Sight]) -> Vec<Outage> {
+    let between = |(last, next): (&Sight, &Sight)| {
+        let (from, to) = (last.invoked.saturating_sub(LEASE_US), next.returned);
+        let is_lost = last.term != next.term || last.invoked + LEASE_US < to;
+        is_lost.then_some(Outage { name: 0, kind: OutageKind::Failover, from, to })
+    };
+    sights.iter().zip(sights.iter().skip(1)).filter_map(between).collect()
+}
+
+/// The outage of a classic master that begins with this note.
+fn of_master(from: u64, note: &FaultNote, faults: &[(u64, FaultNote)]) -> Option<Outage> {
+    let has_struck =
+        matches!(note.phase, FaultPhase::Installed | FaultPhase::Indeterminate) && note.nodes.contains(&0);
+    let kind = match FaultKind::named(&note.nemesis).filter(|_| has_struck)? {
+        FaultKind::Kill(_) | FaultKind::PowerCut(_) | FaultKind::Refuse(Refusal::SyncError, _) => {
+            OutageKind::Crash
+        }
+        FaultKind::Stop(_) | FaultKind::RollingRestart | FaultKind::RollTo(_) => OutageKind::Restart,
+        _ => return None,
+    };
+    let healed = faults.iter().find(|(_, other)| other.id == note.id && other.phase == FaultPhase::Healed);
+    Some(Outage { name: 0, kind, from, to: healed.map_or(u64::MAX, |(at, _)| *at) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_term_or_a_silent_leader_is_a_failover_without_any_fault() {
+        let sight = |(term, ms): (u64, u64)| Sight { term, invoked: 1_000 * ms, returned: 1_000 * ms };
+        let found = failovers(&[(1, 5_000), (1, 5_100), (2, 5_200), (2, 6_200), (2, 7_201)].map(sight));
+        let times: Vec<_> = found.iter().map(|outage| (outage.from / 1_000, outage.to / 1_000)).collect();
+        assert_eq!(times, [(4_100, 5_200), (5_200, 7_201)]);
+    }
+
+    #[test]
+    fn only_the_end_of_a_classic_master_is_an_outage() {
+        let of = |nemesis: &str, node| {
+            let note = |phase| FaultNote {
+                id: 1,
+                nemesis: nemesis.into(),
+                phase,
+                nodes: vec![node],
+                what: String::new(),
+            };
+            outages(Mode::SyncMaster, &[], &[(3, note(FaultPhase::Installed)), (8, note(FaultPhase::Healed))])
+        };
+        assert_eq!(of("power-one", 0), [Outage { name: 0, kind: OutageKind::Crash, from: 3, to: 8 }]);
+        assert_eq!(of("stop-leader", 0)[0].kind, OutageKind::Restart);
+        assert!(of("power-one", 1).is_empty() && of("pause-leader", 0).is_empty());
+    }
+}

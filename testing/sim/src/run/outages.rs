@@ -1,0 +1,106 @@
+//! Observes when each broker name loses its leader or master, which faults alone do not tell.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use workloads::check::{Outage, OutageKind};
+use workloads::history::Recorder;
+
+use crate::world::{Cluster, Group, Starts};
+
+/// The time between two samples.
+const INTERVAL: Duration = Duration::from_millis(20);
+/// A transfer takes less than this, and an election more, in microseconds.
+const TRANSFER_MAX: u64 = 300_000;
+
+/// A process that serves a broker name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Serving {
+    machine: u8,
+    starts: Starts,
+    /// `None` for a classic master.
+    term: Option<u64>,
+}
+
+/// What the samples of one broker name have shown.
+#[derive(Debug, Default)]
+struct Samples {
+    last: Option<Serving>,
+    /// When that process last had no uncommitted entry. A leader that is cut off serves on, until its lease ends.
+    worked: u64,
+    is_interrupted: bool,
+}
+
+/// Carries out `work`, and returns the outages that ended meanwhile.
+pub(super) async fn during<T>(
+    cluster: &Mutex<Cluster>,
+    recorder: &Recorder,
+    work: impl Future<Output = T>,
+) -> (T, Vec<Outage>) {
+    let mut names: Vec<_> =
+        cluster.lock().shape().groups().map(|group| (group, Samples::default())).collect();
+    let (mut work, mut outages) = (Box::pin(work), Vec::new());
+    loop {
+        if let Ok(done) = tokio::time::timeout(INTERVAL, &mut work).await {
+            return (done, outages);
+        }
+        for (group, samples) in &mut names {
+            outages.extend(samples.add(*group, sample(&cluster.lock(), *group), recorder.now()));
+        }
+    }
+}
+
+/// The process that serves, and whether it has committed all of its entries.
+fn sample(cluster: &Cluster, group: Group) -> Option<(Serving, bool)> {
+    let machine = cluster.leader_of(group)?;
+    let broker = cluster.machine(machine).broker_of(group)?;
+    let serving = Serving { machine, starts: cluster.machine(machine).starts(), term: None };
+    let Some(log) = broker.raft_log() else { return Some((serving, true)) };
+    let status = log.status().borrow().clone();
+    broker
+        .has_lease()
+        .then_some((Serving { term: Some(status.term), ..serving }, status.committed == status.last))
+}
+
+impl Samples {
+    /// Returns the outage that ends with this sample.
+    fn add(&mut self, group: Group, sample: Option<(Serving, bool)>, now: u64) -> Option<Outage> {
+        let was_interrupted = std::mem::replace(&mut self.is_interrupted, sample.is_none());
+        let (next, has_committed) = sample?;
+        let (lost, from) =
+            (self.last.replace(next).filter(|last| *last != next || was_interrupted), self.worked);
+        if has_committed {
+            self.worked = now;
+        }
+        let lost = lost?;
+        let kind = match lost.term {
+            None if lost.starts.after_crash == next.starts.after_crash => OutageKind::Restart,
+            None => OutageKind::Crash,
+            Some(_) if lost.machine != next.machine && now - from < TRANSFER_MAX => OutageKind::Transfer,
+            Some(_) => OutageKind::Failover,
+        };
+        Some(Outage { name: group.0.into(), kind, from, to: now })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_tell_how_a_leader_or_master_was_lost() {
+        let kind = |one, next, after| {
+            let mut samples = Samples::default();
+            assert_eq!(samples.add(Group::FIRST, Some((one, true)), 7), None);
+            samples.add(Group::FIRST, Some((next, true)), 7 + after).map(|outage| outage.kind)
+        };
+        let master =
+            |all, after_crash| Serving { machine: 1, starts: Starts { all, after_crash }, term: None };
+        assert_eq!(kind(master(1, 0), master(2, 0), 1), Some(OutageKind::Restart));
+        assert_eq!(kind(master(1, 0), master(2, 1), 1), Some(OutageKind::Crash));
+        let leader = |machine: u8| Serving { machine, term: Some(machine.into()), ..master(1, 0) };
+        assert_eq!(kind(leader(1), leader(1), TRANSFER_MAX), None);
+        assert_eq!(kind(leader(1), leader(2), TRANSFER_MAX - 1), Some(OutageKind::Transfer));
+        assert_eq!(kind(leader(1), leader(2), TRANSFER_MAX), Some(OutageKind::Failover));
+    }
+}

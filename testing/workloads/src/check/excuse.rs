@@ -1,0 +1,95 @@
+//! Every reason for which a checker accepts a broken rule.
+//!
+//! Always true: an excuse quotes its sentence of `docs/guarantees.md`, and its checker has a test just outside it.
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! excuses {
+    ($($(#[$faults:meta])+ $name:ident: $sentence:literal,)+) => {
+        /// An exception that the guarantees state. The comment of each names its faults.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum Excuse {
+            $($(#[$faults])+ $name,)+
+        }
+
+        impl Excuse {
+            /// All of them.
+            pub const ALL: &[Self] = &[$(Self::$name),+];
+
+            /// The words of `docs/guarantees.md` that allow it.
+            pub fn sentence(self) -> &'static str {
+                match self {
+                    $(Self::$name => $sentence,)+
+                }
+            }
+        }
+    };
+}
+
+excuses! {
+    /// Power cuts under ASYNC_FLUSH.
+    PowerCut: "the last flush interval may be lost",
+    /// The death of an ASYNC_MASTER.
+    SlaveBehind: "the slave may lack the last milliseconds",
+    /// The crash of a classic master.
+    OffsetUnsaved: "a classic broker crashes: it saves offsets every 5 s",
+    /// Any restart of a classic master.
+    OffsetPastEnd: "An offset past the end of its queue goes back to that end when a classic broker restarts",
+    /// A failover, or the crash of a classic master.
+    PopUnsaved: "the leader fails within 2 s, or a classic broker crashes within 5 s",
+    /// A disk that hangs.
+    PopHeldUp: "a disk hangs for longer than the invisible time",
+    /// No fault: an ordered group goes back.
+    WithEarlierMessage: "an earlier message of their queue is redelivered",
+    /// Wrong clocks that decide the broker's time.
+    ClockFollowed: "a classic broker's clock jumps, or a majority of a Raft group's",
+    /// The wrong clock of one replica.
+    ClockUnnoticed: "One replica's wrong clock shifts such times by less than 2 s",
+    /// Any restart of a classic master.
+    LocksLost: "A classic broker forgets these locks when it restarts",
+    /// A failover, or the crash of a classic master.
+    DelayUnsaved: "the leader fails or a classic broker crashes just after delivering them",
+    /// Slow or full disks, pauses and slow links.
+    DelayRetried: "a stalled disk or replica leaves the outcome of their delivery unknown",
+    /// A failover, a crash, or a slow disk.
+    DeadLetter: "the leader fails or stalls while a consumer forwards it",
+    /// Cut or slow links, pauses, and crashes of followers.
+    ResponseLost: "the network or a forwarding follower lost the response",
+    /// A classic broker's slow disk; a majority that is stopped or without power.
+    ClientGaveUp: "a gRPC client gave it up while a classic broker's disk stalled, or while no majority ran",
+    /// The death of a SYNC_MASTER.
+    MasterKilled: "Not at a SYNC_MASTER",
+    /// The stop of a SYNC_MASTER or its slave.
+    NoSlave: "a gRPC client retries because a SYNC_MASTER has no slave",
+    /// Faults of brokers and their links, after which a client tries another name.
+    OtherBrokerName: "Broker names do not know each other's messages",
+    /// The loss of a classic broker's queue files.
+    QueueEndLost: "A classic broker that has lost `light/` starts a light queue at offset 0 again if all its messages have expired",
+    /// Lost or damaged queue files of a classic broker that has light queues.
+    CommitIgnored: "The broker ignores commits that do not come over the connection that pulls",
+    /// The loss of a broker's key index.
+    IndexRebuilt: "A lookup by key can miss messages while a lost index is rebuilt",
+    /// Any wrong clock.
+    TimesUnordered: "A lookup by time can be off for messages that were stored around a clock's jump",
+}
+
+impl Excuse {
+    /// This excuse, if its condition holds.
+    pub fn when(self, holds: bool) -> Option<Self> {
+        holds.then_some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_excuse_quotes_the_guarantees() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guarantees.md");
+        let page = std::fs::read_to_string(path).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+        for excuse in Excuse::ALL {
+            assert!(page.contains(excuse.sentence()), "{excuse:?}: {}", excuse.sentence());
+        }
+    }
+}
