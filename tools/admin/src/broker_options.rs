@@ -52,7 +52,8 @@ fn address(broker: &BrokerData, kind: Kind) -> anyhow::Result<String> {
     Ok(address)
 }
 
-async fn name_at(session: &Session, address: &str) -> anyhow::Result<String> {
+/// The broker name of the process at this address.
+pub(crate) async fn name_at(session: &Session, address: &str) -> anyhow::Result<String> {
     let registered = session.cluster_info().await?.broker_addr_table;
     // A broker name may look like an address.
     let is_meant =

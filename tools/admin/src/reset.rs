@@ -33,9 +33,19 @@ pub struct Reset<'a> {
 impl Reset<'_> {
     /// Resets the offsets in all queues, and returns the new ones.
     pub async fn all_queues(&self, session: &Session) -> Result<BTreeMap<MessageQueue, i64>, AdminError> {
+        self.queues_at(session, None).await
+    }
+
+    /// The same at one broker name, or at all.
+    pub(crate) async fn queues_at(
+        &self,
+        session: &Session,
+        only: Option<&str>,
+    ) -> Result<BTreeMap<MessageQueue, i64>, AdminError> {
         let route = session.route(self.cluster.unwrap_or(self.topic)).await?;
-        let mut done = BTreeMap::new();
-        for (broker, address) in reachable(&route) {
+        let (mut brokers, mut done) = (reachable(&route), BTreeMap::new());
+        brokers.retain(|name, _| only.is_none_or(|only| only == name.as_str()));
+        for (broker, address) in brokers {
             match offsets::reset(session, &address, &self.header(ALL_QUEUES, None)).await {
                 Ok(body) => done.extend(body.offset_table),
                 // Some brokers only forward the reset to connected consumers, and refuse it without any. Then the offsets are written one

@@ -36,7 +36,12 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     warn_if_missing(&call, &masters, group).await;
     for address in masters {
         let request = RemotingCommand::request_with(RequestCode::DeleteSubscriptionGroup, &header);
-        call.session.ask(&address, request).await?;
+        // A slave accepts the request, and remarks that it has deleted nothing.
+        if let Some(remark) =
+            call.session.ask(&address, request).await?.remark.filter(|text| !text.is_empty())
+        {
+            warn(&format!("{address}: {remark}"));
+        }
         let of = match cluster {
             Some(cluster) => format!(" in cluster [{cluster}]"),
             None => String::new(),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use protocol::body::{MessageQueue, ResetOffsetBody};
 
+use crate::broker_options::name_at;
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
@@ -25,7 +26,7 @@ pub(crate) const COMMAND: Command = Command {
         .required(),
         Opt::boolean("f", "force", "allow offsets to move forward too (true|false) [default: true]"),
         Opt::value("c", "cluster", "at the brokers of this cluster or of this parent topic"),
-        Opt::broker("b", "broker", "with -q and -o: the one broker"),
+        Opt::broker("b", "broker", "only at this broker"),
         Opt::value("q", "queue", "with -b: the one queue"),
         Opt::value("o", "offset", "with -b and -q: the offset itself"),
     ],
@@ -58,7 +59,16 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         "start reset consumer offset by specified, group[{group}], topic[{topic}], force[{is_force}], \
          timestamp(string)[{typed}], timestamp(long)[{timestamp}]"
     )?;
-    let done = reset.all_queues(call.session).await?;
+    let done = match given.value("b") {
+        // RocketMQ's tool ignores -b without -q, and so skips the backlog of the other brokers.
+        Some(address) => {
+            let name = name_at(call.session, address).await?;
+            let done = reset.queues_at(call.session, Some(name.as_str())).await?;
+            ensure!(!done.is_empty(), "broker {name} has no queue of topic {topic}: see mqadmin topicRoute");
+            done
+        }
+        None => reset.all_queues(call.session).await?,
+    };
     call.out.show(&table(&done), shown(&done))?;
     Ok(())
 }

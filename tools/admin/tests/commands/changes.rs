@@ -68,3 +68,27 @@ fn a_user_whom_the_name_server_refuses_deletes_nothing() {
         terminal.succeed(line, b"");
     }
 }
+
+#[test]
+fn a_reset_at_one_broker_leaves_the_backlog_of_the_others() {
+    let terminal = Terminal::start(&["a", "b"], &[]);
+    terminal.create_topic("orders", 1);
+    terminal.succeed("updateSubGroup billing", b"");
+    for broker in ["a", "b", "b"] {
+        terminal.succeed(&format!("sendMessage -t orders -p hello -b {broker} -i 0"), b"");
+    }
+    for (options, lag) in [("-s start", 3), ("-s end -b a", 2), ("-s end", 0)] {
+        terminal.succeed(&format!("resetOffsetByTime -g billing -t orders {options}"), b"");
+        let total = format!("Diff Total: {lag}\n");
+        eventually(options, || terminal.run("consumerProgress -g billing", b"").out.contains(&total));
+    }
+}
+
+#[test]
+fn a_deletion_at_a_slave_says_that_the_master_decides() {
+    let mut terminal = Terminal::start(&["a"], &[]);
+    terminal.start_broker("slave", &[("brokerName", "a"), ("brokerId", "1"), ("brokerRole", "SLAVE")]);
+    let slave = terminal.brokers[1].local_addr();
+    let ended = terminal.run(&format!("deleteSubGroup -b {slave} -g billing"), b"");
+    assert!(ended.code == 0 && ended.errors.contains("this is a slave"), "{ended:?}");
+}
