@@ -30,7 +30,7 @@ impl Target {
         let (root, log) = (absolute(config.root_dir())?, absolute(config.commit_log_dir())?);
         let owner = fs::metadata(existing(&root)).map_err(failed("read", &root))?;
         let target = Self { root, log, owner: (owner.uid(), owner.gid()) };
-        // The lock covers only the root directory, and nothing shows whose log another directory holds: a rehearsal that changes
+        // Nothing shows whose log another directory holds while its broker is stopped: a rehearsal that changes
         // `storePathRootDir` alone names that of the real broker.
         check_link(&RealDisk, &target.log)?;
         let (root, log) = (real(&target.root), real(&target.log));

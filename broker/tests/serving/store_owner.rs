@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use broker_log::store_config::store_config;
 use bucket::MemoryBucket;
 use daemon::Properties;
 use data_encoding::HEXLOWER;
-use disk::{Disk, MemDisk, RealDisk};
+use disk::{Disk, DiskError, MemDisk, RealDisk};
 use ring::digest::{SHA256, digest};
 use store::StoreConfig;
 use store_dir::{Mode, Purpose, Refusal, Source, StoreDir, decide};
@@ -302,4 +302,14 @@ async fn a_restore_replaces_nothing_beside_a_member_that_no_name_server_lists() 
     trio.stop_one(1).await;
     trio.stop_one(0).await;
     assert_eq!(restore(words).await.unwrap(), ExitCode::SUCCESS);
+}
+
+#[test]
+fn only_an_unwritable_store_gets_advice_on_its_owner_and_mount() {
+    let path = Path::new("/store/lock");
+    let said = |kind: ErrorKind| Refusal::from(DiskError::io("lock", path, kind.into())).to_string();
+    for text in [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem].map(said) {
+        assert!(text.starts_with("cannot lock /store/lock: ") && text.contains("chown -R"), "{text}");
+    }
+    assert!(!said(ErrorKind::StorageFull).contains("chown"));
 }

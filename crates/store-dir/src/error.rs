@@ -1,5 +1,6 @@
 //! Why a process does not get a store, and what to do about it.
 
+use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -18,6 +19,10 @@ pub enum Refusal {
         path.display()
     )]
     Locked { path: PathBuf },
+    #[error(
+        "{0}: give the store to the user that runs the broker (chown -R), and mount its volume read-write"
+    )]
+    Unwritable(Arc<DiskError>),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("raft: {0}")]
@@ -109,6 +114,13 @@ pub enum ForeignStore {
 
 impl From<DiskError> for Refusal {
     fn from(error: DiskError) -> Self {
-        Self::Store(error.into())
+        match &error {
+            DiskError::Io { source, .. }
+                if matches!(source.kind(), PermissionDenied | ReadOnlyFilesystem) =>
+            {
+                Self::Unwritable(Arc::new(error))
+            }
+            _ => Self::Store(error.into()),
+        }
     }
 }

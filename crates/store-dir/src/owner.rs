@@ -26,6 +26,8 @@ pub struct StoreDir {
     config: StoreConfig,
     /// `None` in a directory without a lock file. It may be a mistyped path or a bare mount point, where a refusal must leave nothing.
     lock: Option<DiskLock>,
+    /// Whether `lock` covers the directory of the commit log too.
+    has_log_lock: bool,
     facts: Box<Facts>,
 }
 
@@ -44,7 +46,8 @@ impl StoreDir {
     pub fn lock(disk: &Arc<dyn Disk>, config: StoreConfig) -> Result<Self, Refusal> {
         let path = config.root.join(mark::LOCK);
         let lock = disk.exists(&path).then(|| lock_store(&**disk, &config.root)).transpose()?;
-        Ok(Self { facts: Box::new(Facts::read(disk, &config)), disk: Arc::clone(disk), config, lock })
+        let facts = Box::new(Facts::read(disk, &config));
+        Ok(Self { facts, disk: Arc::clone(disk), config, lock, has_log_lock: false })
     }
 
     /// What the marks say.
@@ -59,14 +62,23 @@ impl StoreDir {
 
     /// Takes the store for this purpose, unless [`decide`] refuses that.
     pub fn own(self, purpose: Purpose<'_>) -> Result<OwnedStore, Refusal> {
-        let Self { disk, config, lock, facts } = self;
+        let Self { disk, config, lock, has_log_lock, facts } = self;
         let (plan, root) = (decide(&facts, purpose)?, &config.root);
         let Some(mut lock) = lock else {
+            // This refusal too comes before the lock file.
+            lock_log(&*disk, &facts.log)?;
             disk.create_dir_all(root).map_err(failed("create", root))?;
             let lock = Some(lock_store(&*disk, root)?);
             // Another process may have come and gone since the look.
-            return Self { facts: Box::new(Facts::read(&disk, &config)), disk, config, lock }.own(purpose);
+            let facts = Box::new(Facts::read(&disk, &config));
+            return Self { facts, disk, config, lock, has_log_lock }.own(purpose);
         };
+        if matches!(purpose, Purpose::Serve(_)) && !disk.exists(&facts.log) && !disk.is_link(&facts.log) {
+            disk.create_dir_all(&facts.log).map_err(failed("create", &facts.log))?;
+        }
+        if !has_log_lock {
+            lock = DiskLock::holding((lock, lock_log(&*disk, &facts.log)?));
+        }
         if let Purpose::Import(_) = purpose {
             lock = DiskLock::holding((lock, lock_file(&*disk, &root.join(mark::IMPORT_LOCK))?));
         }
@@ -90,7 +102,8 @@ impl OwnedStore {
     pub fn look_again(&self) -> StoreDir {
         // The mark of an unfinished restore is this owner's.
         let facts = Box::new(Facts { restoring: None, ..Facts::read(&self.disk, &self.config) });
-        StoreDir { disk: Arc::clone(&self.disk), config: self.config.clone(), lock: Some(self.held()), facts }
+        let (disk, config) = (Arc::clone(&self.disk), self.config.clone());
+        StoreDir { disk, config, lock: Some(self.held()), has_log_lock: true, facts }
     }
 
     /// Lets another process have the store, once the stores that were opened from it are closed. The parts of a stopped broker may
@@ -220,6 +233,11 @@ fn lock_store(disk: &dyn Disk, root: &Path) -> Result<DiskLock, Refusal> {
     let path = root.join(mark::LOCK);
     let directory = disk.lock_directory(root).map_err(|_| Refusal::Locked { path: path.clone() })?;
     Ok(DiskLock::holding((directory, lock_file(disk, &path)?)))
+}
+
+/// A copied configuration file may name another root directory and the same log.
+fn lock_log(disk: &dyn Disk, log: &Path) -> Result<Option<DiskLock>, Refusal> {
+    disk.lock_directory(log).map_err(|_| Refusal::Locked { path: log.to_owned() })
 }
 
 fn lock_file(disk: &dyn Disk, path: &Path) -> Result<DiskLock, Refusal> {

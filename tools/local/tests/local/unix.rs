@@ -113,6 +113,22 @@ fn deleting_the_lock_file_admits_a_second_broker_only_after_the_first_has_ended(
 }
 
 #[test]
+fn a_broker_with_another_root_gets_a_commit_log_only_after_its_broker_has_ended() {
+    let [home, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let first = Server::start(&mut command("broker", home.path()));
+    std::fs::create_dir_all(other.path().join("store/config")).unwrap();
+    let mut sharing = command("broker", other.path());
+    sharing.arg(format!("--set=storePathCommitLog={}/store/commitlog", home.path().display()));
+    let mut second = Server(sharing.spawn().unwrap());
+    let mut lines = BufReader::new(second.0.stdout.take().unwrap()).lines();
+    assert!(!lines.any(|line| line.unwrap().contains("boot success")));
+    let said = std::io::read_to_string(second.0.stderr.take().unwrap()).unwrap();
+    assert!(said.contains("commitlog is locked") && !other.path().join("store/lock").exists(), "{said}");
+    first.stop();
+    Server::start(&mut sharing).stop();
+}
+
+#[test]
 fn user_home_counts_in_each_variable_that_reaches_the_jvm() {
     let home = tempfile::tempdir().unwrap();
     for variable in ["JAVA_OPT", "JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"] {
