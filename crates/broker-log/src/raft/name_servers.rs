@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use raft_log::Status;
-use raft_rules::{KnownGroup, Objection, Witness};
+use raft_rules::{KnownGroup, Mark, Objection, Witness};
 
 use super::name_server_answers::Heard;
 use super::replica::RaftReplica;
@@ -66,8 +66,13 @@ impl RaftReplica {
         if !heard.awaited.is_empty() {
             return Witness::Awaited;
         }
-        let known: Vec<KnownGroup> = heard.known.values().copied().collect();
-        KnownGroup::witness(&known, self.claim().map(|claim| claim.identity))
+        let identity = self.claim().map(|claim| claim.identity);
+        // A restored or imported store gets the name before it founds its group. The record of that is no earlier group.
+        let is_own_claim =
+            |known: &KnownGroup| Some(known.identity) == identity && known.committed == Mark::default();
+        let known: Vec<KnownGroup> =
+            heard.known.values().copied().filter(|known| !is_own_claim(known)).collect();
+        KnownGroup::witness(&known, identity)
     }
 
     fn tell_log(&self, heard: &mut Heard) {

@@ -114,3 +114,28 @@ async fn a_leader_with_the_name_server_of_another_system_hands_over() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_store_that_has_got_the_name_of_a_lost_group_founds_its_own() {
+    let (mut cluster, mut starts) = group(1, |_| {}).await;
+    stop_all(&mut cluster).await;
+    starts.iter_mut().for_each(|start| start.disk = Arc::new(MemDisk::new()));
+    let send = async |cluster: &Cluster| {
+        let line = "sendMessage -t orders -p paid";
+        until(async || (cluster.mqadmin(line).await.0 == ExitCode::SUCCESS).then_some(()).ok_or(line)).await;
+    };
+    let mut classic = starts[0].clone();
+    classic.config.raft.enabled = false;
+    cluster.add(classic).await;
+    cluster.run(&format!("updateTopic -b {} -t orders", cluster.address(0))).await;
+    send(&cluster).await;
+    stop_all(&mut cluster).await;
+    let mark = starts[0].config.root_dir().join(store_dir::mark::RESTORED);
+    disk::replace_file(&*starts[0].disk, &mark, b"").unwrap();
+    for start in starts {
+        cluster.add(start).await;
+        // The first one hears of its own claim while it waits for the others.
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    send(&cluster).await;
+}
