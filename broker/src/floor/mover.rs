@@ -138,7 +138,7 @@ impl Mover {
         timers.move_before(before);
         transactions.move_before(before).await?;
         if held.is_short {
-            pop.move_before(before, is_crowded).await?;
+            pop.move_before(before, before.min(held.before), is_crowded).await?;
         }
         let deadline = writer.runtime.now() + MOVED_WITHIN;
         while writer.log.is_leader() && writer.runtime.now() < deadline {

@@ -56,10 +56,21 @@ impl PopFeature {
     }
 
     /// Moves the waiting messages before a position. `is_crowded` says that the log has too many of them for a move to free space.
-    pub(crate) async fn move_before(&self, before: u64, is_crowded: bool) -> Result<(), BrokerError> {
+    ///
+    /// Only the part before `needed` is deleted now. Behind it no group pauses, and a message that cannot move keeps waiting.
+    pub(crate) async fn move_before(
+        &self,
+        before: u64,
+        needed: u64,
+        is_crowded: bool,
+    ) -> Result<(), BrokerError> {
         let popper = self.waiting.popper().ok_or(LogError::Busy)?;
         let (there, now_ms) = (Arc::clone(&popper), self.runtime.unix_ms());
-        let find = move || there.pause_queues(before, now_ms);
+        let find = move || {
+            let PopperParts { table, store, .. } = &there.parts;
+            let retries = table.retries_before(store.queue_positions(), before, usize::MAX, now_ms)?;
+            there.pause_queues(&retries, needed).map(|()| retries)
+        };
         let (mut moving, mut dead) = (BTreeMap::new(), BTreeMap::<_, Vec<Retry>>::new());
         for retry in self.runtime.blocking(find).await? {
             let reason = if retry.is_ordered {
@@ -72,7 +83,9 @@ impl PopFeature {
                 moving.insert(retry.position, retry);
                 continue;
             };
-            if has_failed(&retry.last) || now_ms - retry.last.popped_ms >= PROCESSED_WITHIN_MS {
+            if retry.position < needed
+                && (has_failed(&retry.last) || now_ms - retry.last.popped_ms >= PROCESSED_WITHIN_MS)
+            {
                 dead.entry((Arc::clone(&retry.name), reason)).or_default().push(retry);
             }
         }
@@ -101,11 +114,10 @@ where
 }
 
 impl Popper {
-    /// Returns the retries before a position, and gives their groups no more of that part of the log. Otherwise a group that reads
+    /// Gives the groups of these retries no more of the log before a position. Otherwise a group that reads
     /// there could have a new retry at each check of retention.
-    fn pause_queues(&self, before: u64, now_ms: i64) -> Result<Vec<Retry>, StoreError> {
+    fn pause_queues(&self, retries: &[Retry], before: u64) -> Result<(), StoreError> {
         let PopperParts { table, store, config, runtime, .. } = &self.parts;
-        let retries = table.retries_before(store.queue_positions(), before, usize::MAX, now_ms)?;
         let until =
             runtime.now() + config.get().store.clean_interval.duration() * PAUSED_CHECKS + LOGGED_WITHIN;
         for name in retries.iter().map(|retry| &retry.name).collect::<BTreeSet<_>>() {
@@ -114,7 +126,7 @@ impl Popper {
                 queue.lock().pause = Some(Pause { before_offset, until });
             }
         }
-        Ok(retries)
+        Ok(())
     }
 
     async fn record_of(self: &Arc<Self>, retry: &Retry) -> Result<Option<Bytes>, BrokerError> {

@@ -8,7 +8,7 @@ use broker::Broker;
 use disk::{Disk, MemDisk, Segments};
 use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, topic};
-use store::MessageStore;
+use store::{HeldBack, MessageStore};
 
 use crate::popping::{ANY, Ask, Popped, acknowledge, bodies, hide, pop, popped, request};
 use crate::simulated::World;
@@ -490,6 +490,24 @@ async fn a_pop_retry_on_full_disks_reaches_the_next_leader_or_else_the_dead_lett
         }
         trio.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_in_a_segment_that_retention_does_not_need_yet_is_no_dead_letter_and_pauses_no_group() {
+    let (world, broker, client) = World::serving(&[&KEYS[..], &[KEPT]].concat()).await;
+    let (store, ordered) = (Arc::clone(&broker.parts().store), Ask { order: Some(""), count: 1, ..ANY });
+    client.send("Levels", 0, "level", LEVEL_2).await;
+    fill(&client, &store, 1).await;
+    for body in ["failed", "next"] {
+        client.send("TopicA", 0, body, "").await;
+    }
+    fill(&client, &store, 24).await;
+    hide(&client, &pop(&world, &client, ordered).await[0], Duration::from_secs(1)).await;
+    store.move_waiting(HeldBack { before: SEGMENT, reach: u64::MAX, is_short: true });
+    pass(2).await;
+    assert_eq!(broker.parts().delays.get(2), Some(1), "the first segment is cleared");
+    assert_eq!(bodies(&pop(&world, &client, ordered).await), [("failed", 1)]);
+    stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
