@@ -95,6 +95,11 @@ pub(crate) fn run_all(seeds: &Seeds) -> anyhow::Result<bool> {
         workers.into_iter().try_for_each(|worker| worker.join().expect("a worker ends"))
     })?;
     let (runs, found) = (runs.into_inner(), found.into_inner());
+    // The hunt for a planted bug goes on with the next range.
+    anyhow::ensure!(
+        runs > 0 || *is_first_enough,
+        "no seed of {range:?} has {only:?}: correct --only, or widen the range"
+    );
     let an_hour = runs as f64 * 3_600.0 / began.elapsed().as_secs_f64();
     say(&excuses.into_inner().report());
     say(&coverage.into_inner().report());

@@ -132,7 +132,11 @@ impl Incidents {
         let since = jump.from.saturating_sub(RECOVERS_WITHIN);
         let wrong: BTreeSet<&Member> =
             self.faults(&[Effect::Clock], since, jump.to).flat_map(|jump| &jump.nodes).collect();
-        2 * wrong.len() > self.mode.replicas() as usize || self.has(RESTARTS, since, jump.to)
+        let started: BTreeSet<&Member> =
+            self.faults(RESTARTS, since, jump.to).flat_map(|restart| &restart.nodes).collect();
+        let lacks_clock =
+            started.len() > 1 || self.has(&[Effect::Cut, Effect::Lag, Effect::SlowDisk], since, jump.to);
+        2 * wrong.len() > self.mode.replicas() as usize || (!started.is_empty() && lacks_clock)
     }
 
     /// A shutdown and a transfer save everything, unless a fault disturbs them.
@@ -229,6 +233,7 @@ mod tests {
         assert_eq!(excuse(jump(Mode::Raft, &[0]), 2 * SECOND - 1), Some(Excuse::ClockUnnoticed));
         assert_eq!(excuse(jump(Mode::Raft, &[0]), 2 * SECOND), None);
         assert_eq!(excuse(jump(Mode::SyncMaster, &[1]), 1), None);
+        assert_eq!(excuse(jump(Mode::Raft, &[0]).with_fault("Kill(Any)", &[1], 0, 1), 2 * SECOND), None);
         let restart = jump(Mode::Raft, &[0]).with_fault("Kill(All)", &[0, 1, 2], 0, 1);
         for followed in [jump(Mode::Raft, &[0, 2]), jump(Mode::SyncMaster, &[0]), restart] {
             assert_eq!(excuse(followed, 9 * SECOND), Some(Excuse::ClockFollowed));
