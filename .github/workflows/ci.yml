@@ -2,20 +2,27 @@ name: CI
 
 on:
   pull_request:
+  push:
+    branches: [main]
   # A release runs the same checks.
   workflow_call:
+    inputs:
+      nightly-step:
+        description: A step of .ci/nightly to run instead of .ci/run
+        type: string
+        required: false
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.nightly-step }}
   cancel-in-progress: true
 
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: ${{ inputs.nightly-step && 350 || 120 }}
     container:
       # Debian as root, where .ci/run installs its own tools. The version is that of rust-toolchain.toml.
       image: rust:1.95-bookworm
@@ -31,6 +38,15 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # Some checks build earlier releases.
+          fetch-depth: 0
+      # The checkout belongs to the runner's user, and git refuses it to the container's root.
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          shared-key: checks
+          cache-directories: /root/.m2/repository
+          save-if: ${{ github.event_name == 'push' && github.ref == 'refs/heads/main' }}
       # ESLint needs a newer one than Debian's.
       - uses: actions/setup-node@v5
         with:
@@ -47,4 +63,9 @@ jobs:
         run: |
           apt-get update -q
           apt-get install -qy --no-install-recommends openjdk-17-jdk-headless python3-venv systemd
-      - run: .ci/run
+      - if: ${{ !inputs.nightly-step }}
+        run: .ci/run
+      - if: ${{ inputs.nightly-step }}
+        env:
+          STEP: ${{ inputs.nightly-step }}
+        run: .ci/nightly "$STEP"

@@ -23,6 +23,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # The checkout belongs to the runner's user, and git refuses it to the container's root.
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - name: Compare the tag with the version
         run: |
           version=$(deploy/version)
