@@ -124,7 +124,7 @@ impl Incidents {
         let compared = self.before(&[SEPARATIONS, RESTARTS].concat(), from, CLOCKS_COMPARED_WITHIN);
         let jumps = || self.faults(&[Effect::Clock], compared, to);
         let followed = Excuse::ClockFollowed.when(jumps().any(|jump| self.may_follow(jump)));
-        followed.or(Excuse::ClockUnnoticed.when(early < UNNOTICED && jumps().next().is_some()))
+        followed.or_else(|| Excuse::ClockUnnoticed.when(early < UNNOTICED && jumps().next().is_some()))
     }
 
     /// Whether a group may take its time from this clock: a majority is wrong, or a replica that starts knows only two clocks.

@@ -186,7 +186,7 @@ impl<'a> Hold<'a> {
                 && span.to - span.from >= rules.invisible_us
                 && (span.to..span.to.saturating_add(THAWED_WITHIN_US)).contains(&since)
         });
-        ended_by(again).or(Excuse::PopHeldUp.when(is_held_up && operation.outcome != Outcome::Ok))
+        ended_by(again).or_else(|| Excuse::PopHeldUp.when(is_held_up && operation.outcome != Outcome::Ok))
     }
 }
 
