@@ -6,6 +6,7 @@ use std::time::Duration;
 use broker_log::raft::{IntegrityStatus, Standing};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use workloads::check::{Excuse, Finding};
 
 use crate::world::Cluster;
 
@@ -27,7 +28,17 @@ fn replicas(cluster: &Cluster) -> Vec<(String, IntegrityStatus)> {
 /// Notes the replicas that have diverged since their start. They repair themselves, so that no client may notice it.
 pub(super) fn note_diverged(cluster: &Cluster, findings: &mut BTreeSet<String>) {
     let diverged = replicas(cluster).into_iter().filter(|(_, status)| status.divergences > 0);
-    findings.extend(diverged.map(|(machine, _)| format!("digests: {machine} has diverged from its group")));
+    findings.extend(diverged.map(|(machine, _)| format!("{machine} has diverged from its group")));
+}
+
+/// Judges what [`note_diverged`] has noted. A failed restore excuses one replica.
+pub(super) fn judge(diverged: &BTreeSet<String>, has_failed_restore: bool) -> Finding {
+    let mut finding = Finding::new("digests");
+    let excuse = Excuse::RestoreFailed.when(has_failed_restore && diverged.len() == 1);
+    for detail in diverged {
+        finding.documented(excuse, "divergence", || detail.clone());
+    }
+    finding
 }
 
 /// Waits until every replica has passed a comparison, and returns findings for those that do not.
@@ -43,5 +54,18 @@ pub(super) async fn unconfirmed(cluster: &Mutex<Cluster>, within: Duration) -> V
             return replicas.into_iter().map(finding).collect();
         }
         tokio::time::sleep(LOOKS_AGAIN).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_restore_excuses_the_divergence_of_one_replica() {
+        let one = BTreeSet::from(["a".to_owned()]);
+        assert_eq!(judge(&one, true).excused.get(&Excuse::RestoreFailed), Some(&1));
+        assert_eq!(judge(&one, false).of("divergence"), 1);
+        assert_eq!(judge(&BTreeSet::from(["a", "b"].map(str::to_owned)), true).of("divergence"), 2);
     }
 }

@@ -168,15 +168,14 @@ async fn live(scenario: &Scenario) -> Outcome {
         .collect();
     findings.extend(of_copies);
     let judged = judge(&history, &outages, drained, workload.as_ref(), &view, scenario, leaves_out);
-    let judged = judged.map_err(|why| findings.push(why)).unwrap_or_default();
+    let mut judged = judged.map_err(|why| findings.push(why)).unwrap_or_default();
+    let has_failed_restore = Rare::FailedRestore.count() > 0 && has_failed_sync(&scenario.faults);
+    judged.push(digests::judge(&diverged.lock(), has_failed_restore));
     let mut excused = BTreeMap::new();
     for (excuse, times) in judged.iter().flat_map(|finding| &finding.excused) {
         *excused.entry(*excuse).or_default() += times;
     }
     findings.extend(judged.iter().chain(&stored).flat_map(Finding::failures));
-    // A replica whose disk fails a sync while it restores a snapshot counts as diverged, and is right to rebuild itself.
-    let is_excused = disk::Rare::FailedRestore.count() > 0 && has_failed_sync(&scenario.faults);
-    findings.extend(std::mem::take(&mut *diverged.lock()).into_iter().skip(usize::from(is_excused)));
     findings.extend(unconfirmed);
     findings.extend(of_library.findings());
     findings.extend(of_versions);

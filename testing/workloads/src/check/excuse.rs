@@ -31,6 +31,8 @@ excuses! {
     PowerCut: "the last flush interval may be lost",
     /// The death of an ASYNC_MASTER.
     SlaveBehind: "the slave may lack the last milliseconds",
+    /// A failed sync, which strikes one machine in a run.
+    RestoreFailed: "A replica whose sync fails while it restores a snapshot can count as diverged",
     /// The crash of a classic master.
     OffsetUnsaved: "a classic broker crashes: it saves offsets every 5 s",
     /// Any restart of a classic master.
