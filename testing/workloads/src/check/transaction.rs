@@ -23,9 +23,7 @@ pub fn check(operations: &[Operation], promise: Promise, power_cuts: &[u64]) -> 
         let detail = || format!("value {value} stands at {delivered:?}");
         match delivered.len() {
             0 if commits && operation.outcome == Outcome::Ok => {
-                // The commit may be what was lost, and a check-back can bring it at any time.
-                let may_be_lost =
-                    promise != Promise::KeepsAll && power_cuts.iter().any(|at| operation.invoked <= *at);
+                let may_be_lost = power_cuts.iter().any(|at| may_lose(operation, promise, *at));
                 finding.documented(Excuse::PowerCut.when(may_be_lost), "committed and not delivered", detail);
             }
             0 => {}
@@ -44,6 +42,12 @@ pub fn check(operations: &[Operation], promise: Promise, power_cuts: &[u64]) -> 
         finding.doubt("nothing committed", || "a run that committed nothing proves nothing".to_owned());
     }
     finding
+}
+
+/// Whether a power cut may take this half message. A lost commit is no excuse: the broker checks back again.
+fn may_lose(half: &Operation, promise: Promise, cut: u64) -> bool {
+    let Promise::MayLoseLast { window_ms } = promise else { return false };
+    half.invoked <= cut && half.returned.is_none_or(|returned| cut <= returned + window_ms * 1_000)
 }
 
 #[cfg(test)]
@@ -93,11 +97,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_power_cut_excuses_a_lost_transaction() {
+    fn only_a_power_cut_soon_after_its_half_message_excuses_a_lost_transaction() {
         let run = [Operation { invoked: 1, ..half(1, true, Outcome::Ok) }];
         let lost = |at| {
             check(&run, Promise::MayLoseLast { window_ms: 500 }, &[at]).of("committed and not delivered")
         };
-        assert_eq!([0, 1].map(lost), [1, 0]);
+        assert_eq!([0, 1, 500_001, 500_002].map(lost), [1, 0, 0, 1]);
     }
 }
