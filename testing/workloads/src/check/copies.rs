@@ -3,14 +3,16 @@
 //! After each death of a master, the injector reads the end of the slave's log from its files. Acknowledged messages behind that end are on
 //! one disk alone: if the master never comes back, they are lost.
 
-use super::{Excuse, Finding};
+use super::{Excuse, Finding, Incidents};
 use crate::history::{Answer, Call, FaultNote, FaultPhase, Operation, Outcome};
+use crate::view::Mode;
 
 /// Judges every death of the master. `is_promised` says that both brokers must have each acknowledged message, as with SYNC_MASTER.
 pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_promised: bool) -> Finding {
     let mut finding = Finding::new("copies");
     let mut sends: Vec<(u64, u64)> = operations.iter().filter_map(acknowledged).collect();
     sends.sort_unstable();
+    let incidents = Incidents::new(Mode::AsyncMaster, faults, Vec::new());
     let (mut deaths, mut oldest) = (0, 0);
     for operation in operations {
         let (Call::LogEnd { node }, Some(Answer::End(end))) = (&operation.call, &operation.answer) else {
@@ -20,11 +22,13 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_promised:
             |(at, note): &&(u64, FaultNote)| note.phase == FaultPhase::Installed && *at <= operation.invoked;
         let Some(death) = faults.iter().filter(struck).map(|(at, _)| *at).max() else { continue };
         deaths += 1;
+        let behind_since = incidents.slave_behind_since(death);
         let before = &sends[..sends.partition_point(|(returned, _)| *returned < operation.invoked)];
         for (returned, physical) in before.iter().filter(|(_, physical)| physical >= end) {
             let age = death.saturating_sub(*returned) / 1_000;
             oldest = oldest.max(age);
-            finding.documented(Excuse::SlaveBehind.when(!is_promised), "acknowledged and not on the slave", || {
+            let excuse = Excuse::SlaveBehind.when(!is_promised && *returned >= behind_since);
+            finding.documented(excuse, "acknowledged and not on the slave", || {
                 format!("n{node} ends at {end}; what stands at {physical} was acknowledged {age} ms before the fault")
             });
         }
@@ -85,5 +89,24 @@ mod tests {
         let (operations, faults) = run(250);
         let whole = check(&operations, &faults, true);
         assert_eq!((whole.verdict, whole.of("deaths of the master")), (Verdict::Valid, 1));
+    }
+
+    #[test]
+    fn a_slave_may_lack_an_old_message_only_if_a_fault_held_it_up() {
+        let lacking = |death: u64, earlier: &str| {
+            let (mut operations, faults) = run(150);
+            operations.truncate(3);
+            operations[2].invoked = death;
+            let note = |phase| FaultNote { id: 1, nemesis: earlier.to_owned(), phase, ..faults[0].1.clone() };
+            let notes = [
+                (0, note(FaultPhase::Installed)),
+                (1_000_000, note(FaultPhase::Healed)),
+                (death, faults[0].1.clone()),
+            ];
+            check(&operations, &notes, false).of("acknowledged and not on the slave")
+        };
+        assert_eq!([10_020_001, 10_020_002].map(|death| lacking(death, "Kill(NameServer)")), [0, 1]);
+        assert_eq!([11_000_000, 11_000_001].map(|death| lacking(death, "kill-follower")), [0, 1]);
+        assert_eq!(lacking(60_000_000, "power-leader"), 0);
     }
 }

@@ -85,6 +85,14 @@ impl Incidents {
         self.faults(effects, from, to).next().is_some()
     }
 
+    /// Since when the slave of an ASYNC_MASTER that died at this time may lack messages. It catches up only between faults, and stops
+    /// following a master that has lost messages in a power cut.
+    pub(super) fn slave_behind_since(&self, death: u64) -> u64 {
+        let cuts = self.faults(&[Effect::PowerCut], 0, death);
+        let followed_until = cuts.map(|cut| cut.from).min().unwrap_or(death);
+        self.before(&[SEPARATIONS, RESTARTS, STALLS].concat(), followed_until, RECOVERS_WITHIN)
+    }
+
     /// The outages of a classic master, with or without a shutdown.
     pub(super) fn restarts(&self) -> impl Iterator<Item = &Outage> {
         self.outages.iter().filter(|outage| matches!(outage.kind, OutageKind::Crash | OutageKind::Restart))
