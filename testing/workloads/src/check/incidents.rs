@@ -147,6 +147,24 @@ impl Incidents {
         2 * wrong.len() > self.mode.replicas() as usize || (!started.is_empty() && lacks_clock)
     }
 
+    /// Whether this crash of one machine is known to have hit the master or leader of the first broker name. In a group it is if a
+    /// failover began with it and ended before it, and no other fault was near.
+    pub(super) fn has_hit_leader(&self, crash: &Span) -> bool {
+        if self.mode.replicas() == 1 {
+            return true;
+        }
+        if !self.mode.is_raft() {
+            return crash.nodes == [0];
+        }
+        self.outages.iter().any(|outage| {
+            let since = outage.from.saturating_sub(RECOVERS_WITHIN);
+            (outage.name, outage.kind) == (0, OutageKind::Failover)
+                && (crash.from.saturating_sub(LATENCY)..=crash.from).contains(&outage.from)
+                && (crash.from..crash.to).contains(&outage.to)
+                && self.spans.iter().all(|span| span == crash || !span.overlaps(since, outage.to))
+        })
+    }
+
     /// A shutdown and a transfer save everything, unless a fault disturbs them.
     fn is_failure(&self, outage: &Outage) -> bool {
         let has = |effects, before| self.has(effects, outage.from.saturating_sub(before), outage.to);

@@ -39,9 +39,13 @@ const DEATHS: [&str; 10] = [
 ];
 
 /// Why a send may be stored twice at one broker name because of this fault.
-fn excuse_of(fault: &Span, mode: Mode, is_first_name: bool) -> Option<Excuse> {
-    let nemesis =
-        if mode.replicas() == 1 { &fault.nemesis.replace("(Any)", "(Leader)") } else { &fault.nemesis };
+fn excuse_of(fault: &Span, incidents: &Incidents, is_first_name: bool) -> Option<Excuse> {
+    let mode = incidents.mode;
+    let nemesis = if incidents.has_hit_leader(fault) {
+        &fault.nemesis.replace("(Any)", "(Leader)")
+    } else {
+        &fault.nemesis
+    };
     // Faults aim at the leader of the first broker name. For the other names, its process may be only an endpoint.
     if is_first_name && DEATHS.contains(&nemesis.as_str()) {
         // A slave may lack what its master stored last.
@@ -97,7 +101,7 @@ pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
             Effect::Crash | Effect::PowerCut | Effect::SlowDisk if is_dead => Some(Excuse::DeadLetter),
             _ if !is_dead && names.len() == twice.len() => Some(Excuse::OtherBrokerName),
             _ if may_give_up(fault, operation.invoked, until) => Some(Excuse::ClientGaveUp),
-            _ => excuse_of(fault, incidents.mode, name == 0),
+            _ => excuse_of(fault, incidents, name == 0),
         };
         let has_failed = incidents.losses(name, operation.invoked..=until, until, 0).next().is_some();
         let mut near = incidents.spans.iter().filter(|fault| fault.overlaps(since, until));
@@ -112,7 +116,7 @@ pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Verdict;
+    use crate::check::{OutageKind, Verdict};
     use crate::history::{FaultNote, FaultPhase};
 
     fn check(operations: &[Operation], faults: &[(u64, FaultNote)], mode: Mode) -> Finding {
@@ -217,5 +221,20 @@ mod tests {
         }
         let is_valid = |at| verdict("Partition", at) == Verdict::Valid;
         assert_eq!([3_999_999, 4_000_000, 10_000_100, 10_000_101].map(is_valid), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_random_crash_that_hits_the_leader_loses_no_response() {
+        let is_valid =
+            |incidents: &Incidents| super::check(&run(100, &[3, 4]), incidents).verdict == Verdict::Valid;
+        for nemesis in ["Kill(Any)", "PowerCut(Any)"] {
+            let crash =
+                |mode, node| Incidents::none(mode).with_fault(nemesis, &[node], 10_000_000, 15_000_000);
+            assert_eq!([0, 1].map(|node| is_valid(&crash(Mode::AsyncMaster, node))), [false, true]);
+            assert!(is_valid(&crash(Mode::Raft, 1)));
+            let failover = crash(Mode::Raft, 1).with_outage(OutageKind::Failover, 9_990_000, 12_000_000);
+            assert!(!is_valid(&failover));
+            assert!(is_valid(&failover.with_fault("Kill(Leader)", &[0], 9_995_000, 11_000_000)));
+        }
     }
 }
