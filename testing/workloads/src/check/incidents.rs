@@ -24,6 +24,10 @@ const RECOVERS_WITHIN: u64 = 10 * SECOND;
 /// A group that has followed the wrong clocks of its majority keeps their time until it has compared them again: a second until the
 /// comparison, and a second for the answers.
 const CLOCKS_COMPARED_WITHIN: u64 = 2 * SECOND;
+/// So long after the last fault, a broker has started, repaired the log of a run, and read it into its index.
+const INDEXED_WITHIN: u64 = 20 * SECOND;
+/// The largest jump of a clock that a fault makes. A drift reaches a fifth of its duration.
+const JUMP_MAX: u64 = 10 * SECOND;
 /// A replica uses its own clock while that is less than a second ahead or behind.
 const UNNOTICED: u64 = 2 * SECOND;
 
@@ -133,6 +137,28 @@ impl Incidents {
         let jumps = || self.faults(&[Effect::Clock], compared, to);
         let followed = Excuse::ClockFollowed.when(jumps().any(|jump| self.may_follow(jump)));
         followed.or_else(|| Excuse::ClockUnnoticed.when(early < UNNOTICED && jumps().next().is_some()))
+    }
+
+    /// Whether a lost key index may be incomplete at this time. A rebuild that meets a full disk waits for the next start.
+    pub(crate) fn may_rebuild_index(&self, at: u64) -> bool {
+        let since = self.before(&[SEPARATIONS, RESTARTS, STALLS].concat(), at, INDEXED_WITHIN);
+        let mut losses =
+            self.spans.iter().filter(|span| span.nemesis.starts_with(FaultNote::QUEUE_FILES_LOST));
+        losses
+            .any(|loss| loss.from <= at && (since <= loss.to || self.has(&[Effect::FullDisk], loss.from, at)))
+    }
+
+    /// Whether store times may be out of order around a message that was sent between these times. A wrong time misleads a search
+    /// only as far as it is wrong, and the errors of a clock add up.
+    pub(crate) fn may_disorder_times(&self, from: u64, to: u64, noticed: u64) -> bool {
+        let jumps = || self.faults(&[Effect::Clock], 0, noticed);
+        let error: u64 = jumps().map(|jump| JUMP_MAX.max((jump.to.min(noticed) - jump.from) / 5)).sum();
+        let since = self.before(
+            &[SEPARATIONS, RESTARTS].concat(),
+            from.saturating_sub(error),
+            RECOVERS_WITHIN + CLOCKS_COMPARED_WITHIN,
+        );
+        jumps().any(|jump| jump.overlaps(since, to + error + LATENCY))
     }
 
     /// Whether a group may take its time from this clock: a majority is wrong, or a replica that starts knows only two clocks.

@@ -17,8 +17,8 @@ use super::wire::{SUCCESS, Wire, number};
 use super::{Boxed, Run, Workload, body, pop};
 use crate::Dice;
 use crate::check::log::{self, Drain, LogHistory};
-use crate::check::{Excuse, Finding};
-use crate::history::{Answer, Call, Ended, FaultNote, Placed};
+use crate::check::{Excuse, Finding, Incidents};
+use crate::history::{Answer, Call, Ended, Placed};
 use crate::stored::{Kept, records};
 use crate::view::{Member, topic_request};
 
@@ -57,6 +57,8 @@ struct Acknowledged {
     placed: Placed,
     /// The wall clock before and after its send.
     between_ms: (i64, i64),
+    /// The same on the clock of the history.
+    sent: (u64, u64),
 }
 
 #[derive(Debug)]
@@ -64,14 +66,25 @@ struct Anomaly {
     kind: &'static str,
     detail: String,
     at: u64,
-    /// The beginning of the name of a nemesis that explains it from then on, and the excuse.
-    unless: Option<(&'static str, Excuse)>,
+    unless: Option<Unless>,
+}
+
+/// What may explain an anomaly.
+#[derive(Clone, Copy, Debug)]
+enum Unless {
+    IndexLost,
+    /// Around a send between these times.
+    ClockJumped((u64, u64)),
 }
 
 impl Anomaly {
-    fn excuse(&self, faults: &[(u64, FaultNote)]) -> Option<Excuse> {
-        let (nemesis, excuse) = self.unless?;
-        excuse.when(faults.iter().any(|(at, note)| *at <= self.at && note.nemesis.starts_with(nemesis)))
+    fn excuse(&self, incidents: &Incidents) -> Option<Excuse> {
+        match self.unless? {
+            Unless::IndexLost => Excuse::IndexRebuilt.when(incidents.may_rebuild_index(self.at)),
+            Unless::ClockJumped((from, to)) => {
+                Excuse::TimesUnordered.when(incidents.may_disorder_times(from, to, self.at))
+            }
+        }
     }
 }
 
@@ -120,7 +133,7 @@ impl Workload for TieredWorkload {
         let mut anomalies = std::mem::take(&mut lock(&self.shared).anomalies);
         anomalies.retain(|anomaly| !(run.leaves_out && anomaly.kind == HOLE));
         for anomaly in anomalies {
-            finding.documented(anomaly.excuse(run.faults), anomaly.kind, || anomaly.detail);
+            finding.documented(anomaly.excuse(&run.incidents), anomaly.kind, || anomaly.detail);
         }
         let history = LogHistory::from_operations(run.operations, std::mem::take(&mut run.drains));
         let mut findings = vec![log::check(&history, run.gaps()), finding];
@@ -156,11 +169,13 @@ impl Client {
             let bytes = body::BYTES_MIN + Dice::new(value).below(2 * field.body_bytes as u64) as usize;
             let properties = format!("TAGS\u{1}{}\u{2}KEYS\u{1}key-{value}\u{2}", tag(value));
             let send = self.wire.send_with(self.target.next(), queue, value, bytes, &properties);
+            let invoked = field.recorder.now();
             let ended = field.record(process, Call::Send { queue, value }, send).await;
             if let Ended::Ok(Answer::Placed(placed)) = ended {
                 field.acknowledged(value);
                 let between_ms = (before_ms, field.cluster.runtime.unix_ms());
-                let message = Acknowledged { value, placed, between_ms };
+                let message =
+                    Acknowledged { value, placed, between_ms, sent: (invoked, field.recorder.now()) };
                 lock(&self.shared).acknowledged.insert((queue, placed.offset), message);
             }
             self.target.learn(&ended);
@@ -287,7 +302,7 @@ impl Client {
         let found = self.wire.find(member, &key).await?;
         if found.is_empty() {
             // A broker answers from a local index that it is still rebuilding.
-            let unless = Some((FaultNote::QUEUE_FILES_LOST, Excuse::IndexRebuilt));
+            let unless = Some(Unless::IndexLost);
             self.note("not found by key", format!("{key} of {message:?} at n{member}"), unless);
         } else if !matches!(&found[..], [kept] if message.is(kept)) {
             self.note("wrong bytes", format!("{key} of {message:?} finds {found:?} at n{member}"), None);
@@ -302,7 +317,7 @@ impl Client {
         let found = first..self.offset_at(member, queue, after_ms + CLOCKS_DIFFER_MS).await?;
         if !found.contains(&offset) {
             let detail = format!("the times of {message:?} have the offsets {found:?} at n{member}");
-            self.note("not found by time", detail, Some((FaultNote::CLOCK_JUMP, Excuse::TimesUnordered)));
+            self.note("not found by time", detail, Some(Unless::ClockJumped(message.sent)));
         }
         Some(())
     }
@@ -328,7 +343,7 @@ impl Client {
         lock(&self.shared).acknowledged.values().copied().collect()
     }
 
-    fn note(&self, kind: &'static str, detail: String, unless: Option<(&'static str, Excuse)>) {
+    fn note(&self, kind: &'static str, detail: String, unless: Option<Unless>) {
         let at = self.field.recorder.now();
         let detail = format!("{detail}, at {at} us");
         lock(&self.shared).anomalies.push(Anomaly { kind, detail, at, unless });
@@ -359,17 +374,36 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::FaultPhase;
+    use crate::history::FaultNote;
+    use crate::view::Mode;
+
+    const SECOND: u64 = 1_000_000;
+
+    fn anomaly(second: u64, unless: Unless) -> Anomaly {
+        Anomaly { kind: "", detail: String::new(), at: second * SECOND, unless: Some(unless) }
+    }
+
+    fn fault(nemesis: &str) -> Incidents {
+        Incidents::none(Mode::Raft).with_fault(nemesis, &[0], 50 * SECOND, 55 * SECOND)
+    }
 
     #[test]
-    fn only_an_earlier_fault_of_its_kind_excuses_a_failed_lookup() {
-        let unless = Some((FaultNote::QUEUE_FILES_LOST, Excuse::IndexRebuilt));
-        let anomaly = Anomaly { kind: "not found by key", detail: String::new(), at: 5, unless };
-        let excuse = |at, nemesis: &str| {
-            let (nemesis, phase) = (nemesis.to_owned(), FaultPhase::Installed);
-            anomaly.excuse(&[(at, FaultNote { id: 0, nemesis, phase, nodes: vec![0], what: String::new() })])
+    fn a_key_may_be_missed_only_until_a_lost_index_is_rebuilt() {
+        let is_excused =
+            |at, incidents: &Incidents| anomaly(at, Unless::IndexLost).excuse(incidents).is_some();
+        let lost = fault("QueueFilesLost(Any)");
+        assert_eq!([49, 50, 75, 76].map(|at| is_excused(at, &lost)), [false, true, true, false]);
+        assert!(!is_excused(50, &fault("Kill(Any)")));
+        let stalled = lost.with_fault("HangingDisk(Any)", &[0], 56 * SECOND, 70 * SECOND);
+        assert_eq!([90, 91].map(|at| is_excused(at, &stalled)), [true, false]);
+    }
+
+    #[test]
+    fn only_a_message_from_around_a_jump_may_be_missed_by_time() {
+        let jump = fault(FaultNote::CLOCK_JUMP);
+        let is_excused = |sent: u64| {
+            anomaly(200, Unless::ClockJumped((sent * SECOND, sent * SECOND))).excuse(&jump).is_some()
         };
-        assert_eq!(excuse(5, "QueueFilesLost(Any)"), Some(Excuse::IndexRebuilt));
-        assert_eq!([excuse(6, "QueueFilesLost(Any)"), excuse(5, "Kill(Any)")], [None; 2]);
+        assert_eq!([38, 39, 77, 78].map(is_excused), [false, true, true, false]);
     }
 }
