@@ -29,6 +29,8 @@ macro_rules! excuses {
 excuses! {
     /// Power cuts under ASYNC_FLUSH.
     PowerCut: "the last flush interval may be lost",
+    /// An election with a replica whose disk lost data; modes that acknowledge before they sync.
+    OffsetGap: "offsets jump ahead. The gap holds no messages",
     /// The death of an ASYNC_MASTER.
     SlaveBehind: "the slave may lack the last milliseconds",
     /// A failed sync, which strikes one machine in a run.

@@ -78,6 +78,10 @@ enum Unless {
 }
 
 impl Anomaly {
+    fn gap_excuse(&self, leaves_out: bool) -> Option<Excuse> {
+        Excuse::OffsetGap.when(leaves_out && self.kind == HOLE)
+    }
+
     fn excuse(&self, incidents: &Incidents) -> Option<Excuse> {
         match self.unless? {
             Unless::IndexLost => Excuse::IndexRebuilt.when(incidents.may_rebuild_index(self.at)),
@@ -130,10 +134,10 @@ impl Workload for TieredWorkload {
 
     fn check(&self, mut run: Run<'_>) -> Vec<Finding> {
         let mut finding = Finding::new("tiered");
-        let mut anomalies = std::mem::take(&mut lock(&self.shared).anomalies);
-        anomalies.retain(|anomaly| !(run.leaves_out && anomaly.kind == HOLE));
+        let anomalies = std::mem::take(&mut lock(&self.shared).anomalies);
         for anomaly in anomalies {
-            finding.documented(anomaly.excuse(&run.incidents), anomaly.kind, || anomaly.detail);
+            let excuse = anomaly.gap_excuse(run.leaves_out).or_else(|| anomaly.excuse(&run.incidents));
+            finding.documented(excuse, anomaly.kind, || anomaly.detail);
         }
         let history = LogHistory::from_operations(run.operations, std::mem::take(&mut run.drains));
         let mut findings = vec![log::check(&history, run.gaps()), finding];
@@ -405,5 +409,14 @@ mod tests {
             anomaly(200, Unless::ClockJumped((sent * SECOND, sent * SECOND))).excuse(&jump).is_some()
         };
         assert_eq!([38, 39, 77, 78].map(is_excused), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_gap_excuses_no_skipped_message() {
+        let excuse = |kind, leaves_out| {
+            Anomaly { kind, detail: String::new(), at: 0, unless: None }.gap_excuse(leaves_out)
+        };
+        assert_eq!(excuse(HOLE, true), Some(Excuse::OffsetGap));
+        assert_eq!([excuse(HOLE, false), excuse("skipped", true)], [None; 2]);
     }
 }
