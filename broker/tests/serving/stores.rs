@@ -1,7 +1,9 @@
 //! Stores that earlier releases wrote open completely. `tests/stores/README.md` describes their content.
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::{ForeignStore, run_command};
 use daemon::Properties;
@@ -9,10 +11,13 @@ use disk::RealDisk;
 use protocol::RequestCode;
 use protocol::header::EndTransactionRequestHeader;
 use protocol::sys_flag::TRANSACTION_COMMIT;
+use protocol::topic::POP_COPIES;
 use tempfile::TempDir;
 
 use crate::lite_groups;
 use crate::members::voters;
+use crate::popping::{self, ANY, Ask, INVISIBLE, acknowledge, pass, pop};
+use crate::simulated::{BEGIN_MS, MASTER, World};
 use crate::support::{Client, Served, properties, start_in, try_start_in, until, until_asked};
 use crate::tiered_restore::{restore, tiered_in};
 use crate::trio::{Trio, free_port};
@@ -256,6 +261,56 @@ async fn a_group_that_has_recorded_the_start_of_its_log_opens_whole_also_without
         assert_eq!(client.pull("Reader", "Orders", 0, 0).await.next, 1);
         served.stop().await;
     }
+}
+
+/// Opens a store before its retry is due, and ten years later. The clock is simulated, so today's date does not matter.
+async fn redelivers_its_moved_retry(store: &[u8], keys: &[(&str, &str)], large_bytes: usize) {
+    /// When `write.py` popped the message, which it then hid for ten minutes.
+    const POPPED_MS: i64 = 1_798_714_474_000;
+    const MINUTE_MS: i64 = 60_000;
+    let ask = Ask { group: "Billing", topic: "Orders", ..ANY };
+    for minutes in [1, 10 * 365 * 24 * 60] {
+        let world = World::new();
+        world.runtime.set_wall_clock_forward(POPPED_MS + minutes * MINUTE_MS - BEGIN_MS);
+        unpack(store, &*world.disk, Path::new("/store"));
+        let broker = world.start(keys).await;
+        let (client, parts) = (world.client(), broker.parts());
+        until_asked("it serves", async || client.pull("Reader", "Orders", 0, 2).await.bodies() == ["kept"])
+            .await;
+        assert_eq!(parts.store.min_offset("Orders", 0), 2, "the original is deleted");
+        assert_eq!(parts.store.max_offset(POP_COPIES, 0), 1);
+        assert_eq!(parts.groups.read().get("Billing").map(|group| group.config.retry_max_times), Some(7));
+        let large = client.pull("Reader", "Large", 0, 1).await;
+        assert!(large.messages[0].body == "1".repeat(large_bytes), "the large message");
+
+        let mut expected = vec![("failed", 1), ("kept", 0)];
+        if minutes < 10 {
+            let early = pop(&world, &client, ask).await;
+            assert_eq!(popping::bodies(&early), expected.split_off(1), "the retry is not due yet");
+            assert_eq!(acknowledge(&client, &early[0]).await, 0);
+            pass(Duration::from_secs(600)).await;
+        }
+        let due = pop(&world, &client, ask).await;
+        assert_eq!(popping::bodies(&due), expected, "opened after {minutes} minutes");
+        for message in &due {
+            assert_eq!(acknowledge(&client, message).await, 0);
+        }
+        pass(INVISIBLE * 2).await;
+        assert_eq!(pop(&world, &client, ask).await, []);
+        assert_eq!(parts.offsets.get("Billing", "Orders", 0), Some(3));
+        broker.stop().await.expect("it stops");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_classic_store_with_a_moved_pop_retry_opens_whole_and_redelivers_it() {
+    redelivers_its_moved_retry(include_bytes!("../stores/classic-format7"), &CLASSIC, 40_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_with_a_moved_pop_retry_opens_whole_and_redelivers_it() {
+    let peers = format!("n0-{MASTER}:40911");
+    redelivers_its_moved_retry(include_bytes!("../stores/raft-format10"), &alone(&peers), 3_000_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

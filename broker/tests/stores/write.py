@@ -1,6 +1,7 @@
 """Has a broker write a small store, and packs it into one file. See README.md."""
 import json
 import os
+import shutil
 import signal
 import socket
 import struct
@@ -232,6 +233,35 @@ def write_expired(program: str, directory: str, mode: str) -> None:
         sys.exit("the first segment is not deleted")
 
 
+def write_moved(program: str, directory: str, mode: str) -> None:
+    if shutil.disk_usage(directory).total > 1 << 30:
+        sys.exit(f"{directory} is on a disk of more than 1 GiB, which this would fill: set TMPDIR to a small one")
+    process, client = start(program, directory, mode, more="cleanResourceInterval=500\n")
+    client.topic("Orders", 1)
+    client.group("Billing", 7)
+    for body in ("failed", "done"):
+        client.send("Orders", 0, body)
+    queue = dict(consumerGroup="Billing", topic="Orders", queueId=0)
+    fields = dict(queue, maxMsgNums=2, invisibleTime=60_000, pollTime=0, bornTime=int(time.time() * 1000), initMode=0)
+    popped = client.ask(200050, fields)["extFields"]
+    receipt = f"0 {popped['popTime']} 60000 {popped['reviveQid']} 0 broker-a 0"
+    client.ask(200053, dict(queue, offset=0, extraInfo=f"{receipt} 0", invisibleTime=600_000))
+    client.ask(200051, dict(queue, offset=1, extraInfo=f"{receipt} 1"))
+    for number in range(2):
+        client.send("Large", 0, str(number) * (LARGE_BYTES if mode == "raft" else 40_000))
+    client.send("Orders", 0, "kept")
+    time.sleep(6)
+    # A retry moves only when the disk is short of space.
+    disk = shutil.disk_usage(directory)
+    with open(f"{directory}/ballast", "wb") as file:
+        os.posix_fallocate(file.fileno(), 0, disk.total * 87 // 100 - disk.used)
+    time.sleep(15)
+    stop(process, signal.SIGKILL)
+    if os.path.exists(f"{directory}/store/commitlog/{0:020}"):
+        sys.exit("the first segment is not deleted")
+    print("popped at", popped["popTime"])
+
+
 def blocks(content, size=512):
     """The parts of a file that are not zero."""
     found = []
@@ -268,6 +298,8 @@ def main():
             write_tiered(os.path.abspath(program), directory, mode, "paged" in more)
         elif "expired" in more:
             write_expired(os.path.abspath(program), directory, mode)
+        elif "moved" in more:
+            write_moved(os.path.abspath(program), directory, mode)
         else:
             write(os.path.abspath(program), directory, mode, "transactions" in more, "crowded" in more, "finalized" in more)
         packed = pack(f"{directory}/store")
