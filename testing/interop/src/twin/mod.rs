@@ -33,6 +33,8 @@ const EPISODES_OF_THEME: u64 = 10;
 const STEPS_OF_EPISODE: usize = 60;
 /// How long a request that only reads is repeated while the sides differ: brokers register, and index, after they have responded.
 const AGREE_WITHIN: Duration = Duration::from_secs(3);
+/// Begins the names of an episode's second run. A route in which only RocketMQ differs must do so in both runs.
+const REPLAY: &str = "replay_";
 
 /// The rows of `--with twin`.
 pub(crate) fn rows() -> Vec<Row> {
@@ -148,7 +150,7 @@ impl Twin<'_> {
 
     /// It ends at a difference after which the sides have different states, and when a leader that a busy machine stalls hands over.
     fn episode(&self, theme: &str, prefix: &str, mut random: Rng, tally: &mut Tally) -> anyhow::Result<()> {
-        let leaders = self.leaders()?;
+        let (leaders, at_start) = (self.leaders()?, random.clone());
         let sides = leaders.iter().map(|ports| Side::connect(*ports, prefix, theme == "fifo"));
         let mut sides = sides.collect::<anyhow::Result<Vec<_>>>()?;
         let mut times = Vec::new();
@@ -179,6 +181,13 @@ impl Twin<'_> {
                     return Ok(());
                 }
                 if is_explained || !step.has("reads") || Instant::now() > deadline {
+                    // RocketMQ registers a change in the background, and its name server may be left with the one before.
+                    let has_both = OURS.iter().all(|ours| {
+                        found.iter().any(|(side, line)| side == ours && self.known.find(side, line).is_none())
+                    });
+                    if step.name == "route" && has_both && !prefix.starts_with(REPLAY) {
+                        return self.episode(theme, &format!("{REPLAY}{prefix}"), at_start, tally);
+                    }
                     break (request, found);
                 }
                 std::thread::sleep(AGREE_WITHIN / 30);
