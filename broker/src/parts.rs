@@ -96,8 +96,10 @@ pub struct BrokerParts {
     pub identity: Identity,
     /// Time, threads and random numbers. The wall clock of a replica is its group's.
     pub(crate) runtime: Runtime,
-    /// The same with the machine's wall clock, which a test does not advance: for clients, their locks, and the replica's health.
+    /// The same with the machine's wall clock, which a test does not advance: for clients, and the replica's health.
     pub(crate) machine: Runtime,
+    /// The same with the group's wall clock, not advanced: for the locks of orderly consumers, which the next leader judges.
+    pub(crate) of_locks: Runtime,
     /// How far the wall clock of `runtime` is ahead of that.
     pub(crate) advance: ClockAdvance,
     /// Connections.
@@ -195,7 +197,8 @@ impl BrokerParts {
         let Start { config, config_file, disk, runtime: machine, network } = start;
         let directory = own_store(&disk, &config, &identity)?;
         let clock = Arc::new(GroupClock::new(Arc::clone(machine.clock())));
-        let runtime = advance.over(&machine.on_clock(Arc::clone(&clock) as _));
+        let of_locks = machine.on_clock(Arc::clone(&clock) as _);
+        let runtime = advance.over(&of_locks);
         let keys = &config.broker;
         let (topics_max, groups_max) = (keys.topics_max, keys.groups_max);
         let mapping_file = Arc::new(MappingFile::new(&directory, &config, Arc::clone(&identity.broker)));
@@ -368,6 +371,7 @@ impl BrokerParts {
             identity,
             runtime,
             machine,
+            of_locks,
             advance,
             network,
             disk,

@@ -58,7 +58,7 @@ fn client_rows(parts: &BrokerParts, tasks: &daemon::Tasks) -> Vec<Row> {
     let locks = LockRequests {
         locks: Arc::clone(&parts.locks),
         log: Arc::clone(&parts.log),
-        runtime: parts.machine.clone(),
+        runtime: parts.of_locks.clone(),
     };
     let offsets = OffsetRequests {
         clients: Arc::clone(&parts.clients),

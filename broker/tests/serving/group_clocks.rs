@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use protocol::RequestCode;
+use protocol::body::{Body, LockBatchResponseBody};
 use protocol::header::RaftTransferLeaderRequestHeader;
+use protocol::{RemotingCommand, RequestCode};
 use tokio::time::sleep;
 
 use crate::support::until_asked;
@@ -42,6 +43,27 @@ async fn a_leader_whose_clock_jumps_delivers_no_timer_early() {
     assert_eq!(delivered(&trio.client(trio.leader().await), 0).await, ["first"]);
     sleep(4 * A_WHILE).await;
     assert_eq!(delivered(&trio.client(trio.leader().await), 0).await, ["first", "later"]);
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_clock_jumps_gives_a_locked_queue_to_no_other_consumer() {
+    let trio = Trio::start(&[]).await;
+    trio.hand_over_to(1).await;
+    let gets_lock = async |client: &str| {
+        let queue = r#"{"brokerName":"broker-a","queueId":0,"topic":"T"}"#;
+        let body = format!(r#"{{"clientId":"{client}","consumerGroup":"G","mqSet":[{queue}]}}"#);
+        let response =
+            trio.client(1).call(RemotingCommand::request(RequestCode::LockBatchMq).with_body(body)).await;
+        !LockBatchResponseBody::decode(&response.body).unwrap().lock_ok_mq_set.is_empty()
+    };
+    assert!(gets_lock("first").await);
+    trio.set_clock_forward(1, 8 * HOUR_MS);
+    assert!(!gets_lock("second").await && gets_lock("first").await);
+    sleep(A_WHILE).await;
+    assert!(!gets_lock("second").await, "nor does the next leader");
+    sleep(4 * A_WHILE).await;
+    assert!(gets_lock("second").await, "the lock has expired");
     trio.stop().await;
 }
 
