@@ -33,7 +33,7 @@ const EPISODES_OF_THEME: u64 = 10;
 const STEPS_OF_EPISODE: usize = 60;
 /// How long a request that only reads is repeated while the sides differ: brokers register, and index, after they have responded.
 const AGREE_WITHIN: Duration = Duration::from_secs(3);
-/// Begins the names of an episode's second run. A route in which only RocketMQ differs must do so in both runs.
+/// Begins the names of an episode's second run. A name server's response in which only RocketMQ differs must do so in both.
 const REPLAY: &str = "replay_";
 
 /// The rows of `--with twin`.
@@ -82,7 +82,12 @@ pub(crate) fn play(
     ];
     let (twin, began) = (&Twin { run, steps, known, ports }, Instant::now());
     let tallies = std::thread::scope(|scope| {
-        THEMES.map(|theme| scope.spawn(move || twin.theme(theme))).map(|thread| thread.join())
+        let start = |theme: &'static str| scope.spawn(move || twin.theme(theme));
+        // The name servers come last, and alone: RocketMQ's registrations for other themes overtake each other.
+        let [together @ .., names] = THEMES;
+        let mut tallies = Vec::from(together.map(start).map(|thread| thread.join()));
+        tallies.push(start(names).join());
+        tallies
     });
     for (theme, tally) in THEMES.into_iter().zip(tallies) {
         let Tally { requests, explained, cut_short, unexplained, transcript } =
@@ -185,7 +190,7 @@ impl Twin<'_> {
                     let has_both = OURS.iter().all(|ours| {
                         found.iter().any(|(side, line)| side == ours && self.known.find(side, line).is_none())
                     });
-                    if step.name == "route" && has_both && !prefix.starts_with(REPLAY) {
+                    if step.has("at=namesrv") && has_both && !prefix.starts_with(REPLAY) {
                         return self.episode(theme, &format!("{REPLAY}{prefix}"), at_start, tally);
                     }
                     break (request, found);
