@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use daemon::Tasks;
+use disk::{Bug, planted};
 use store::{Admission, HeldBack};
 use tokio::time::sleep;
 
@@ -174,7 +175,8 @@ impl MoverParts {
         }
         let start = queues.segment_start(floor);
         // Popped messages wait for a day at most, which a disk with free space can afford.
-        let popped = if held.is_short { u64::MAX } else { self.pop.waiting_from(queues) };
+        let moves_popped = held.is_short && !planted(Bug::PoppedNeverMoves);
+        let popped = if moves_popped { u64::MAX } else { self.pop.waiting_from(queues) };
         let reach = queues.segment_start(held.reach.min(store.applied()).min(popped));
         if reach <= start {
             return Err(Stays::Popped);

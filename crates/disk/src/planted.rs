@@ -131,6 +131,12 @@ pub enum Bug {
     IncompleteServes,
     /// A replica goes by its own clock, whatever those of its group show.
     OwnClockTrusted,
+    /// Once retention has deleted a segment, a torn write is taken for damage, as in a reused file without zeros.
+    TornWriteAwaitsAll,
+    /// A popped message that waits for its retry stays in the oldest segment, however full the disk is.
+    PoppedNeverMoves,
+    /// A voter that does not answer counts as having free space for ever.
+    AbsentVoterHasRoom,
     /// A replica keeps no space for what retention has to write on a full disk.
     NoDiskReserve,
     /// An empty replica forgets that it has met a member with data.
@@ -248,6 +254,9 @@ mod chosen {
         ("replica-deletes-alone", Bug::ReplicaDeletesAlone),
         ("incomplete-serves", Bug::IncompleteServes),
         ("own-clock-trusted", Bug::OwnClockTrusted),
+        ("torn-write-awaits-all", Bug::TornWriteAwaitsAll),
+        ("popped-never-moves", Bug::PoppedNeverMoves),
+        ("absent-voter-has-room", Bug::AbsentVoterHasRoom),
         ("no-disk-reserve", Bug::NoDiskReserve),
         ("founder-forgotten", Bug::FounderForgotten),
         ("group-version-ignored", Bug::GroupVersionIgnored),

@@ -235,7 +235,7 @@ impl<'a> StoppedLog<'a> {
             }
         }
         let bytes = self.bytes(position, total.clamp(ENTRY_HEADER_BYTES as u64, SEARCHED_BYTES))?;
-        if is_one_bit_off(&bytes) {
+        if is_one_bit_off(&bytes) || (planted(Bug::TornWriteAwaitsAll) && self.pieces.segments.start() > 0) {
             return Ok(true);
         }
         let (first, rest) =

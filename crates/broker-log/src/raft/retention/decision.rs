@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use disk::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use store::HeldBack;
 
@@ -86,6 +87,9 @@ impl Reports {
 
     /// The number of voters that have long been silent towards all who answer. One broken link makes no voter absent.
     fn long_absent(&self) -> usize {
+        if planted(Bug::AbsentVoterHasRoom) {
+            return 0;
+        }
         let is_full = self.of_voters.iter().any(|report| report.is_short && report.is_full);
         let max = if is_full { ABSENCE_MAX_WHEN_FULL } else { ABSENCE_MAX };
         let views = || self.of_voters.iter().chain([&self.own]).filter_map(|report| report.absences.as_ref());
