@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, Segments, read_or_bak, replace_file};
+use disk::{Disk, DiskError, Segments, boot_id, read_or_bak, replace_file};
 use serde::{Deserialize, Serialize};
 
 use crate::config::RaftLogConfig;
@@ -21,7 +21,7 @@ use crate::storage::batch::Completions;
 use crate::storage::codec;
 use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryId, EntryKind};
 use crate::storage::log::position_of;
-use crate::storage::manifest::{Manifest, ManifestFile, Shape, boot_id, check, new_identity};
+use crate::storage::manifest::{Manifest, ManifestFile, Shape, check, new_identity};
 use crate::storage::members::{Member, Members, MembersAt};
 use crate::storage::recovery::{Recovered, Start, next_entry, walk_on};
 use crate::storage::slot_file;

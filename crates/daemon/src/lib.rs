@@ -15,6 +15,7 @@ pub mod notify;
 mod open_files;
 pub mod output;
 mod page_server;
+mod platform;
 mod positional;
 pub mod process;
 mod properties;

@@ -3,9 +3,10 @@
 //! Source: `sd_notify(3)`: one datagram to the socket that NOTIFY_SOCKET names; an `@` in front means an abstract name.
 
 use std::io;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
+
+use crate::platform;
 
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 /// How often the watchdog is fed within its timeout.
@@ -74,7 +75,7 @@ impl Watchdog {
 
 fn send(own: &UnixDatagram, socket: &str, state: &str) -> io::Result<()> {
     let address = match socket.strip_prefix('@') {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
+        Some(name) => platform::abstract_address(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
     own.send_to_addr(state.as_bytes(), &address).map(drop)
@@ -85,11 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn a_service_manager_is_notified_at_both_kinds_of_sockets() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("notify");
         let name = format!("trireme-test-{}", std::process::id());
-        let abstract_name = SocketAddr::from_abstract_name(&name).unwrap();
+        let abstract_name = platform::abstract_address(&name).unwrap();
         let sockets = [
             (path.to_str().unwrap().to_owned(), UnixDatagram::bind(&path).unwrap()),
             (format!("@{name}"), UnixDatagram::bind_addr(&abstract_name).unwrap()),

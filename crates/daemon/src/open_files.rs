@@ -5,12 +5,16 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// What macOS grants where it reports no hard limit (`OPEN_MAX`). Linux always has one.
+const OPEN_MAX: u64 = 10_240;
+
 /// Raises the soft limit of open files to the hard one, and returns the limit in force.
 pub fn raise_open_files() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum {
-        match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-            Ok(()) => return maximum.unwrap_or(u64::MAX),
+    let wanted = maximum.unwrap_or(OPEN_MAX);
+    if current.is_some_and(|current| current < wanted) {
+        match setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }) {
+            Ok(()) => return wanted,
             Err(error) => tracing::warn!(%error, "failed to raise the limit of open files"),
         }
     }
@@ -32,7 +36,7 @@ mod tests {
     fn the_limit_is_raised_as_far_as_the_system_lets_us() {
         let raised = raise_open_files();
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        assert_eq!((current, current.unwrap_or(u64::MAX)), (maximum, raised));
+        assert_eq!((current, current.unwrap_or(u64::MAX)), (maximum.or(current), raised));
     }
 
     #[test]

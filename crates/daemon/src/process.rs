@@ -1,14 +1,15 @@
 //! Finds running servers and asks them to stop: `mqshutdown broker|namesrv`.
 //!
 //! The convention: a server runs as a program called `mqbroker` or `mqnamesrv`, or as `mqlocal broker` / `mqlocal
-//! namesrv`. It is found by its command line in `/proc` and gets a SIGTERM, which starts its orderly stop. Called by
+//! namesrv`. It is found by its command line and gets a SIGTERM, which starts its orderly stop. Called by
 //! `mqshutdown`; tests pass command lines.
 
 use std::io::Write;
-use std::path::Path;
 use std::process::ExitCode;
 
 use rustix::process::{Pid, Signal};
+
+use crate::platform;
 
 /// The servers that can be asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,19 +57,13 @@ impl Role {
 
 /// The processes with this role, except this one, in ascending order.
 pub fn find(role: Role) -> Vec<u32> {
-    find_in(Path::new("/proc"), role, std::process::id())
+    find_in(&platform::command_lines(), role, std::process::id())
 }
 
-fn find_in(proc: &Path, role: Role, myself: u32) -> Vec<u32> {
-    let Ok(entries) = std::fs::read_dir(proc) else { return Vec::new() };
-    let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let plays = |pid: &u32| {
-        // A process that has ended meanwhile, or that belongs to another user, is skipped.
-        let Ok(line) = std::fs::read(proc.join(pid.to_string()).join("cmdline")) else { return false };
-        let line = String::from_utf8_lossy(&line);
-        role.is_played_by(&line.split('\0').collect::<Vec<_>>())
-    };
-    let mut pids: Vec<u32> = numbers.filter(|pid| *pid != myself).filter(plays).collect();
+fn find_in(lines: &[(u32, String)], role: Role, myself: u32) -> Vec<u32> {
+    let plays = |line: &str| role.is_played_by(&line.split('\0').collect::<Vec<_>>());
+    let mut pids: Vec<u32> =
+        lines.iter().filter(|(pid, line)| *pid != myself && plays(line)).map(|(pid, _)| *pid).collect();
     pids.sort_unstable();
     pids
 }
@@ -134,6 +129,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn processes_are_found_by_their_command_lines() {
         let proc = tempfile::tempdir().unwrap();
         for (pid, line) in
@@ -143,9 +139,10 @@ mod tests {
             std::fs::write(proc.path().join(pid).join("cmdline"), line).unwrap();
         }
         std::fs::create_dir(proc.path().join("6")).unwrap();
-        assert_eq!(find_in(proc.path(), Role::Broker, 1), [4, 30]);
-        assert_eq!(find_in(proc.path(), Role::Broker, 30), [4], "never itself");
-        assert_eq!(find_in(proc.path(), Role::Namesrv, 1), [0; 0]);
+        let lines = platform::linux::command_lines_in(proc.path());
+        assert_eq!(find_in(&lines, Role::Broker, 1), [4, 30]);
+        assert_eq!(find_in(&lines, Role::Broker, 30), [4], "never itself");
+        assert_eq!(find_in(&lines, Role::Namesrv, 1), [0; 0]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::DaemonError;
+use crate::platform::ignored_signals;
 
 /// Exit status when a third signal arrives before the stop is done: 128 + SIGINT.
 pub const EXIT_SECOND_SIGNAL: i32 = 130;
@@ -72,13 +73,6 @@ impl Shutdown {
     pub fn token(&self) -> &CancellationToken {
         &self.token
     }
-}
-
-/// The mask of the signals that this process ignores. Without `/proc` any of them may be.
-fn ignored_signals() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(u64::MAX)
 }
 
 /// The signals that request a stop. A server under `nohup` outlives its terminal, and a Ctrl-C there to the script that started it.

@@ -11,6 +11,11 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
+use crate::platform;
+
+/// Where Linux identifies the present boot. Simulated machines do the same.
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenHow {
@@ -112,7 +117,7 @@ pub trait Disk: Send + Sync + Debug {
     }
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Makes everything durable that was written to the file system of `path`, bytes and names: for thousands of small files
+    /// Makes everything durable that was written under the directory `path`, bytes and names: for thousands of small files
     /// much cheaper than a sync of each.
     fn sync_all(&self, path: &Path) -> io::Result<()>;
     /// Whether the name exists.
@@ -192,6 +197,15 @@ pub enum Released {
     Part,
     /// Nothing, because a reader holds bytes of the file.
     Nothing,
+}
+
+/// The boot id, which changes each time the disk's machine starts; empty when the system has none.
+pub fn boot_id(disk: &dyn Disk) -> String {
+    let mut bytes = [0; 64];
+    match disk.open(Path::new(BOOT_ID_PATH), OpenHow::Read).and_then(|file| file.read_at(0, &mut bytes)) {
+        Ok(count) => String::from_utf8_lossy(&bytes[..count]).trim().to_owned(),
+        Err(_) => platform::boot_id_without_proc(),
+    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod mem;
 mod mem_file;
 mod mem_handle;
 mod planted;
+mod platform;
 mod populated;
 mod rare;
 mod real;
@@ -20,7 +21,7 @@ mod segments;
 mod small_file;
 mod sync_times;
 
-pub use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space};
+pub use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space, boot_id};
 pub use error::DiskError;
 pub use group_flush::GroupFlush;
 pub use mapped::prefetch;

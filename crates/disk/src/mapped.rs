@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use memmap2::{Mmap, MmapOptions};
-use rustix::mm::Advice;
+
+use crate::platform;
 
 // SAFETY: these are the declarations of the C library, and `getpagesize` has no precondition. rustix has no `mincore`.
 unsafe extern "C" {
@@ -31,14 +32,14 @@ pub(crate) fn map(file: &File, len: usize, maps: &Arc<()>) -> io::Result<Bytes> 
 }
 
 /// Has the kernel read these bytes of a map into memory, and returns whether it did. If the disk cannot read them, this returns
-/// false, while touching the bytes would raise a signal. Linux supports this from 5.14 on; on an older kernel the result is
-/// always false.
+/// false, while touching the bytes would raise a signal. Linux supports this from 5.14 on; elsewhere the result is always false.
 ///
 /// The bytes begin at the beginning of a page.
 pub(crate) fn populate(bytes: &[u8]) -> bool {
+    let Some(advice) = platform::POPULATE else { return false };
     let start = bytes.as_ptr().cast_mut().cast();
     // SAFETY: the advice changes neither the bytes nor the map; the kernel refuses a range that is no map.
-    unsafe { rustix::mm::madvise(start, bytes.len(), Advice::LinuxPopulateRead) }.is_ok()
+    unsafe { rustix::mm::madvise(start, bytes.len(), advice) }.is_ok()
 }
 
 /// The size of a page of memory.

@@ -8,9 +8,9 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 
-use crate::mapped;
+use crate::{mapped, platform};
 
 /// The unit in which a map is populated, a multiple of every page size.
 const PART_BYTES: usize = 64 * 1024;
@@ -92,9 +92,9 @@ fn entry(part: usize, steps: u64, tick: u32) -> u64 {
     (part as u64 + 1) << 32 | u64::from(tick << 8) | steps
 }
 
-/// The number of the present tick. Reading the kernel's coarse clock costs no more than a read of memory.
+/// The number of the present tick.
 fn tick() -> u32 {
-    let now = clock_gettime(ClockId::MonotonicCoarse);
+    let now = clock_gettime(platform::COARSE_CLOCK);
     ((now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000) / TICK_MS) as u32
 }
 

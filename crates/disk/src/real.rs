@@ -5,8 +5,6 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice};
-use std::num::NonZeroU64;
-use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,13 +12,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rustix::fs::{Advice, AtFlags, FallocateFlags, StatxFlags};
 use rustix::io::Errno;
 
-use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space};
+use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space, boot_id};
 use crate::file_lock::FileLock;
 use crate::mapped;
 use crate::planted::{Bug, planted};
+use crate::platform;
 use crate::populated::Populated;
 
 /// The mode of a file that only its owner reads and writes.
@@ -30,14 +28,6 @@ const GROUP: u32 = 0o070;
 
 /// The most slices that one `pwritev` takes on Linux (`UIO_MAXIOV`).
 const SLICES_MAX: usize = 1024;
-
-/// Linux cuts an advice to read at the device's read-ahead or its largest request. This is the default of the first.
-const ADVISED_BYTES: u64 = 128 << 10;
-
-/// Where Linux identifies the present boot.
-const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
-/// A number that no other mount has had since the boot (`STATX_MNT_ID_UNIQUE`, since Linux 6.8).
-const MOUNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
 /// The machine's own file system.
 #[derive(Debug, Default, Clone, Copy)]
@@ -149,7 +139,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(File::open(path)?)?)
+        platform::sync_all(path)
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -170,11 +160,8 @@ impl Disk for RealDisk {
     }
 
     fn life(&self, path: &Path) -> Option<u128> {
-        let boot = fs::read_to_string(BOOT_ID_PATH).ok()?;
-        let boot = u128::from_str_radix(&boot.trim().replace('-', ""), 16).ok()?;
-        let mounted = rustix::fs::statx(rustix::fs::CWD, path, AtFlags::empty(), MOUNT_ID_UNIQUE).ok()?;
-        let is_unique = mounted.stx_mask & MOUNT_ID_UNIQUE.bits() != 0;
-        Some(boot.rotate_left(1) ^ u128::from(if is_unique { mounted.stx_mnt_id } else { 0 }))
+        let boot = u128::from_str_radix(&boot_id(self).replace('-', ""), 16).ok()?;
+        Some(boot.rotate_left(1) ^ u128::from(platform::mount_id(path)?))
     }
 
     /// The time of creation where the file system records it: a copy often gets the inode of the removed original.
@@ -267,19 +254,12 @@ impl RealFile {
         if (has_later_page || self.len()? >= end as u64) && populated.hold(&map, &(start..end), data_end) {
             return Ok(Some(map.slice(start..end)));
         }
-        // A copy returns the disk's error. On an older kernel it is the only way to read.
+        // A copy returns the disk's error. Where maps cannot be populated it is the only way to read.
         let mut copy = vec![0; len];
         if self.read_at(position, &mut copy)? < len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(Some(copy.into()))
-    }
-
-    /// Advice that fails costs only speed.
-    fn advise(&self, range: Range<u64>, advice: Advice) {
-        if let Some(len) = NonZeroU64::new(range.end - range.start) {
-            let _ = rustix::fs::fadvise(&self.file, range.start, Some(len), advice);
-        }
     }
 
     /// Drops this handle's map, and returns whether that was the last one.
@@ -357,22 +337,19 @@ impl DiskFile for RealFile {
     }
 
     fn will_read(&self, position: u64, len: usize) {
-        let end = position + len as u64;
-        for from in (position / ADVISED_BYTES..end.div_ceil(ADVISED_BYTES)).map(|nth| nth * ADVISED_BYTES) {
-            self.advise(from.max(position)..end.min(from + ADVISED_BYTES), Advice::WillNeed);
-        }
+        platform::will_read(&self.file, position..position + len as u64);
     }
 
     fn evict(&self, position: u64, len: usize) {
-        self.advise(position..position + len as u64, Advice::DontNeed);
+        platform::evict(&self.file, position..position + len as u64);
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        Ok(rustix::fs::fdatasync(&self.file)?)
+        self.file.sync_data()
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
+        match platform::reserve(&self.file, len) {
             // A file system that cannot reserve room still gives the file its size.
             Err(Errno::OPNOTSUPP) if self.len()? < len => self.set_len(len),
             Err(Errno::OPNOTSUPP) => Ok(()),
@@ -384,8 +361,7 @@ impl DiskFile for RealFile {
         if len == 0 {
             return Ok(());
         }
-        let how = FallocateFlags::ZERO_RANGE | FallocateFlags::KEEP_SIZE;
-        match fallocate(&self.file, how, position, len) {
+        match platform::zero(&self.file, position, len) {
             // A full disk may need room to record that a range is empty, while writing zeros needs none.
             Err(Errno::OPNOTSUPP | Errno::NOSPC | Errno::DQUOT) => write_zeros(&self.file, position, len),
             other => Ok(other?),
@@ -416,16 +392,6 @@ impl DiskFile for RealFile {
         let left = metadata.len().saturating_sub(bytes);
         self.file.set_len(left)?;
         Ok(if left == 0 { Released::All } else { Released::Part })
-    }
-}
-
-/// `fallocate`, which a signal can interrupt when there is much to reserve.
-fn fallocate(file: &File, how: FallocateFlags, position: u64, len: u64) -> Result<(), Errno> {
-    loop {
-        match rustix::fs::fallocate(file, how, position, len) {
-            Err(Errno::INTR) => {}
-            done => return done,
-        }
     }
 }
 

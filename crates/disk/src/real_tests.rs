@@ -85,7 +85,7 @@ fn zero_clears_a_range_and_keeps_the_size() {
     assert!(read[..100].iter().all(|byte| *byte == 7) && read[9_100..].iter().all(|byte| *byte == 7));
     assert!(read[100..9_100].iter().all(|byte| *byte == 0));
     write_zeros(&File::options().write(true).open(home.path().join("file")).unwrap(), 0, 10_000).unwrap();
-    assert!(read.iter().all(|byte| *byte == 0));
+    assert!(file.read_bytes(0, 10_000).unwrap().iter().all(|byte| *byte == 0));
 }
 
 #[test]

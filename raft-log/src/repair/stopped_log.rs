@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use disk::{Bug, Disk, Segments, planted};
+use disk::{Bug, Disk, Segments, boot_id, planted};
 
 use crate::config::RaftLogConfig;
 use crate::error::LogError;
@@ -17,7 +17,7 @@ use crate::storage::entry_header::{
     ENTRY_HEADER_BYTES, ENTRY_HEADER_MAGIC, EntryHeader, EntryId, EntryKind, FILLER_BYTES, is_one_bit_off,
 };
 use crate::storage::log::position_of;
-use crate::storage::manifest::{Manifest, ManifestFile, boot_id};
+use crate::storage::manifest::{Manifest, ManifestFile};
 use crate::storage::members::Members;
 use crate::storage::pieces::Pieces;
 use crate::storage::recovery::{Recovered, Start, skip_filler, walk_on};

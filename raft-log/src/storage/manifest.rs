@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use disk::{Disk, OpenHow, Segments, read_or_bak, replace_file};
+use disk::{Disk, Segments, boot_id, read_or_bak, replace_file};
 use runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +17,6 @@ use crate::storage::entry_header::{EntryId, FORMAT_VERSION};
 use crate::storage::log::position_of;
 use crate::storage::recovery::Start;
 use crate::storage::slot_file;
-
-/// Where Linux identifies the present boot.
-const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,14 +203,6 @@ pub(crate) fn check(manifest: &Manifest, shape: &Shape) -> Result<(), LogError> 
         }
     }
     Ok(())
-}
-
-/// The boot id, which changes each time the machine starts; empty when the system has none.
-pub(crate) fn boot_id(disk: &dyn Disk) -> String {
-    let mut bytes = [0; 64];
-    let read = disk.open(Path::new(BOOT_ID_PATH), OpenHow::Read).and_then(|file| file.read_at(0, &mut bytes));
-    let count = read.unwrap_or(0);
-    String::from_utf8_lossy(&bytes[..count]).trim().to_owned()
 }
 
 /// Draws an identity that no other store has. Other members trust a caller that knows it.

@@ -16,6 +16,7 @@ mod frames;
 mod grpc_load;
 mod lite;
 mod load;
+mod platform;
 mod pop;
 mod pull;
 mod pulse;

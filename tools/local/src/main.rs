@@ -12,6 +12,7 @@ mod demo;
 mod figures;
 mod layout;
 mod live;
+mod platform;
 mod process;
 mod programs;
 mod screen;

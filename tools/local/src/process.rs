@@ -1,7 +1,7 @@
 //! A server as a child process: started from this very binary, in a process group of its own, ended by its id.
 //!
-//! Always true: no server outlives the `mqlocal` that started it, because the kernel kills the server when `mqlocal` ends, for whatever
-//! reason. The kernel ties a child to the thread that started it, so servers are started from the main thread only.
+//! Always true: no server outlives the `mqlocal` that started it, because the server is killed when `mqlocal` ends, for whatever
+//! reason. Linux ties a child to the thread that started it, so servers are started from the main thread only.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -10,9 +10,10 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use launcher::Process;
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, getppid};
 
 use crate::layout::Node;
+use crate::platform;
 
 /// Holds the id of the process that a server belongs to. Without it, `mqlocal broker` is just a broker.
 const PARENT_VARIABLE: &str = "MQLOCAL_PARENT";
@@ -48,8 +49,8 @@ pub(crate) fn follow_parent() -> Result<(), ExitCode> {
     let Some(parent) = std::env::var(PARENT_VARIABLE).ok().and_then(|text| text.parse::<i32>().ok()) else {
         return Ok(());
     };
-    let tied = set_parent_process_death_signal(Some(Signal::KILL)).is_ok();
-    // This check comes after the tie: it finds a parent that ended before, and the kernel handles one that ends later.
+    let tied = platform::end_with_parent().is_ok();
+    // This check comes after the tie: it finds a parent that ended before, and the tie handles one that ends later.
     if tied && getppid() == Pid::from_raw(parent) { Ok(()) } else { Err(ExitCode::FAILURE) }
 }
 

@@ -202,7 +202,6 @@ pub(super) fn read_around(
 /// Whether the system returns this error for bytes that the disk has lost, or that another program has cut off.
 pub(crate) fn is_lost(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let lost = [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::UCLEAN, Errno::REMOTEIO, Errno::ILSEQ];
     error.kind() == io::ErrorKind::UnexpectedEof
-        || Errno::from_io_error(error).is_some_and(|errno| lost.contains(&errno))
+        || Errno::from_io_error(error).is_some_and(|errno| crate::platform::LOST_BYTES.contains(&errno))
 }

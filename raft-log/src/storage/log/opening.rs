@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::{Disk, Segments, take_directory};
+use disk::{Disk, Segments, boot_id, take_directory};
 use parking_lot::{Mutex, RwLock};
 use runtime::Runtime;
 
@@ -18,7 +18,7 @@ use crate::stages::Stages;
 use crate::storage::codec;
 use crate::storage::entry_header::EntryId;
 use crate::storage::flush::{FlushMode, Flusher, OnFlushed};
-use crate::storage::manifest::{Manifest, ManifestFile, Shape, boot_id};
+use crate::storage::manifest::{Manifest, ManifestFile, Shape};
 use crate::storage::recovery::{self, Recovered};
 use crate::storage::recovery_checkpoints::RecoveryCheckpoints;
 use crate::storage::slot_file::SlotFile;

@@ -10,15 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
-use tokio::io::AsyncReadExt;
-use tokio::net::unix::pipe::Receiver;
 use tokio::sync::Notify;
 
 use super::schedule::Schedule;
 use super::timeline::Timeline;
+use crate::platform::Timer;
 use crate::results::latencies;
 
 /// The bells of one thread's producers.
@@ -60,25 +56,6 @@ impl Bells {
         }
         self.0.iter().for_each(|(_, bell)| bell.notify_one());
         Ok(late)
-    }
-}
-
-/// A `timerfd`. It is read like a pipe, and tokio has no other safe way to poll it.
-struct Timer(Receiver);
-
-impl Timer {
-    fn new() -> io::Result<Self> {
-        let timer =
-            timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        Receiver::from_owned_fd_unchecked(timer).map(Self)
-    }
-
-    async fn sleep(&mut self, time: Duration) -> io::Result<()> {
-        // Zero would disarm the timer.
-        let it_value = Timespec::try_from(time.max(Duration::from_nanos(1))).map_err(io::Error::other)?;
-        let once = Itimerspec { it_interval: Timespec::default(), it_value };
-        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
-        self.0.read_u64().await.map(drop)
     }
 }
 

@@ -1,0 +1,135 @@
+//! What only Linux has: the figures of processes in `/proc`, and a timer that is finer than a millisecond.
+//!
+//! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
+#![allow(dead_code, unexpected_cfgs)]
+
+#[cfg(all(target_os = "linux", not(portable)))]
+pub(crate) use linux::*;
+#[cfg(any(not(target_os = "linux"), portable))]
+pub(crate) use portable::*;
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::io;
+    use std::time::Duration;
+
+    use anyhow::Context;
+    use rustix::time::{
+        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+        timerfd_settime,
+    };
+    use tokio::io::AsyncReadExt;
+    use tokio::net::unix::pipe::Receiver;
+
+    /// Ticks a second in `/proc/<pid>/stat`; Linux shows user space 100 whatever it runs with.
+    const TICKS_PER_SECOND: u64 = 100;
+
+    /// User and system time that these processes have used so far.
+    pub(crate) fn used(pids: &[u32]) -> anyhow::Result<Duration> {
+        let mut ticks = 0;
+        for pid in pids {
+            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+            // The command name may hold blanks; what follows its closing bracket does not.
+            let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+            let field =
+                |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+            ticks += field(11) + field(12);
+        }
+        Ok(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
+    }
+
+    /// The name of a process.
+    pub(crate) fn name(pid: u32) -> anyhow::Result<String> {
+        let name = std::fs::read_to_string(format!("/proc/{pid}/comm"));
+        Ok(name.with_context(|| format!("process {pid}"))?.trim().to_owned())
+    }
+
+    /// The resident memory of a process.
+    pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
+        status_bytes(pid, "VmRSS:")
+    }
+
+    /// The part of it that no file backs.
+    pub(crate) fn anonymous_bytes(pid: u32) -> anyhow::Result<u64> {
+        status_bytes(pid, "RssAnon:")
+    }
+
+    fn status_bytes(pid: u32, field: &str) -> anyhow::Result<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let line = status.lines().find_map(|line| line.strip_prefix(field));
+        let line = line.with_context(|| format!("the status of process {pid} has no line {field:?}"))?;
+        Ok(line.trim().trim_end_matches(" kB").trim().parse::<u64>()? * 1024)
+    }
+
+    /// A `timerfd`. It is read like a pipe, and tokio has no other safe way to poll it.
+    pub(crate) struct Timer(Receiver);
+
+    impl Timer {
+        pub(crate) fn new() -> io::Result<Self> {
+            let timer =
+                timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+            Receiver::from_owned_fd_unchecked(timer).map(Self)
+        }
+
+        pub(crate) async fn sleep(&mut self, time: Duration) -> io::Result<()> {
+            // Zero would disarm the timer.
+            let it_value = Timespec::try_from(time.max(Duration::from_nanos(1))).map_err(io::Error::other)?;
+            let once = Itimerspec { it_interval: Timespec::default(), it_value };
+            timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
+            self.0.read_u64().await.map(drop)
+        }
+    }
+}
+
+mod portable {
+    use std::io;
+    use std::process::Command;
+    use std::time::Duration;
+
+    use anyhow::{Context, bail, ensure};
+
+    pub(crate) fn used(pids: &[u32]) -> anyhow::Result<Duration> {
+        let used_by = |pid: &u32| {
+            let time = ps(*pid, "time=")?;
+            let seconds =
+                time.split(':').try_fold(0.0, |sum, part| part.parse::<f64>().map(|part| sum * 60.0 + part));
+            seconds
+                .map(Duration::from_secs_f64)
+                .with_context(|| format!("CPU time {time:?} of process {pid}"))
+        };
+        pids.iter().map(used_by).sum()
+    }
+
+    pub(crate) fn name(pid: u32) -> anyhow::Result<String> {
+        ps(pid, "ucomm=")
+    }
+
+    pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
+        Ok(ps(pid, "rss=")?.parse::<u64>()? * 1024)
+    }
+
+    pub(crate) fn anonymous_bytes(pid: u32) -> anyhow::Result<u64> {
+        bail!("only Linux reports the anonymous memory of process {pid}; omit --pid")
+    }
+
+    fn ps(pid: u32, column: &str) -> anyhow::Result<String> {
+        let output =
+            Command::new("ps").args(["-o", column, "-p", &pid.to_string()]).output().context("running ps")?;
+        ensure!(output.status.success(), "process {pid} does not exist");
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    }
+
+    /// Tokio's timer. The results show how late it rings.
+    pub(crate) struct Timer;
+
+    impl Timer {
+        pub(crate) fn new() -> io::Result<Self> {
+            Ok(Self)
+        }
+
+        pub(crate) async fn sleep(&mut self, time: Duration) -> io::Result<()> {
+            tokio::time::sleep(time).await;
+            Ok(())
+        }
+    }
+}

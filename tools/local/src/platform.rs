@@ -1,0 +1,40 @@
+//! Ends a process with its parent, which only Linux does by itself.
+//!
+//! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
+#![allow(dead_code, unexpected_cfgs)]
+
+#[cfg(all(target_os = "linux", not(portable)))]
+pub(crate) use linux::*;
+#[cfg(any(not(target_os = "linux"), portable))]
+pub(crate) use portable::*;
+
+#[cfg(target_os = "linux")]
+mod linux {
+
+    use rustix::process::{Signal, set_parent_process_death_signal};
+
+    pub(crate) fn end_with_parent() -> std::io::Result<()> {
+        Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+    }
+}
+
+mod portable {
+
+    use std::time::Duration;
+
+    use rustix::process::{Signal, getpid, getppid, kill_process};
+
+    const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+    /// An orphan gets another parent.
+    pub(crate) fn end_with_parent() -> std::io::Result<()> {
+        let parent = getppid();
+        let watch = move || {
+            while getppid() == parent {
+                std::thread::sleep(CHECK_INTERVAL);
+            }
+            kill_process(getpid(), Signal::KILL)
+        };
+        std::thread::Builder::new().name("parent".to_owned()).spawn(watch).map(drop)
+    }
+}
