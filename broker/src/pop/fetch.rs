@@ -239,6 +239,9 @@ impl Popper {
     /// Reads messages for redelivery until they have at least `bytes_max`, and returns their bytes. The next pop gets the others.
     pub(super) fn read_again(&self, taken: &mut Claimed, bytes_max: usize) -> Result<usize, BrokerError> {
         let QueueName { topic, queue, .. } = &taken.queue.name;
+        if taken.again.len() > 1 {
+            self.parts.store.will_read(topic, *queue, taken.again.iter().map(|again| again.offset));
+        }
         let mut bytes = 0;
         for again in &mut taken.again {
             if bytes >= bytes_max {

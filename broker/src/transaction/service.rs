@@ -15,6 +15,7 @@ use protocol::body::TopicConfig;
 use protocol::message::{MessageFields, MessageView};
 use protocol::{perm, properties as names, topic};
 use runtime::{Next, Work, Worker};
+use store::AHEAD_REQUESTS;
 
 use super::end::Transactions;
 use super::java::{self, JavaNotes};
@@ -260,7 +261,9 @@ impl Checks {
         let transactions = &self.parts.transactions;
         let (store, now_ms) = (&transactions.writer.store, transactions.writer.runtime.unix_ms());
         let mut looked_at = 0;
-        for half in transactions.table.open_from(self.looked_until, READ_MAX) {
+        let open = transactions.table.open_from(self.looked_until, READ_MAX);
+        let will_read = |next: &&[u64]| store.will_read(topic::TRANSACTION_HALF, 0, next.iter().copied());
+        for &half in open.chunks(AHEAD_REQUESTS).inspect(will_read).flatten() {
             looked_at += 1;
             let Some(record) = store.message_in_queue(topic::TRANSACTION_HALF, 0, half)? else {
                 self.looked_until = half + 1;
@@ -282,7 +285,13 @@ impl Checks {
     fn ask_due(&mut self, config: &Config, due_by: Instant, now: Instant) {
         let table = Arc::clone(&self.parts.transactions.table);
         let (mut failed, mut last_error) = (0, None);
-        for mut due in self.rounds.take_due(due_by, READ_MAX) {
+        let store = Arc::clone(&self.parts.transactions.writer.store);
+        let will_read = |next: &&[Due]| {
+            let open = next.iter().map(|due| due.half).filter(|half| table.is_asked_about(*half));
+            store.will_read(topic::TRANSACTION_HALF, 0, open);
+        };
+        let all_due = self.rounds.take_due(due_by, READ_MAX);
+        for mut due in all_due.chunks(AHEAD_REQUESTS).inspect(will_read).flatten().copied() {
             due.asked += u32::from(self.parts.questions.take_sent(due.half));
             if table.is_asked_about(due.half) {
                 if let Err(error) = self.ask(due, config, now) {

@@ -34,6 +34,7 @@ pub use light::{LightEnds, LightQueue, LightQueues, Shards, light_expiry_body};
 pub use maintenance::moment::Moment;
 pub use maintenance::periodic::pressure::DiskPressure;
 pub use maintenance::retention::RetentionConfig;
+pub use read::cold_reads::AHEAD_REQUESTS;
 pub use read::light_reader::LightMessage;
 pub use read::lookup::{Boundary, KeyQuery, KeyResult};
 pub use read::request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};

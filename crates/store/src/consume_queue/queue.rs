@@ -58,6 +58,8 @@ pub struct ConsumeQueue {
     pub(crate) shown_bound: AtomicU64,
     /// Where the queue ended when that bound was set.
     pub(crate) shown_end: AtomicU64,
+    /// The read of this offset asks the disk for the next records.
+    pub(crate) read_ahead_at: AtomicU64,
     is_deleted: AtomicBool,
     /// Locked while offsets get other messages than they had.
     filter_bitmaps: Mutex<FilterBitmaps>,
@@ -96,6 +98,7 @@ impl ConsumeQueue {
             known_from: AtomicU64::new(0),
             shown_bound: AtomicU64::new(0),
             shown_end: AtomicU64::new(0),
+            read_ahead_at: AtomicU64::new(u64::MAX),
             is_deleted: AtomicBool::new(false),
             filter_bitmaps: Mutex::default(),
             has_filters: AtomicBool::new(false),

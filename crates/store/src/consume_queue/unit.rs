@@ -45,6 +45,11 @@ impl ConsumeQueueUnit {
         self.physical_offset.saturating_add(u64::from(self.bytes))
     }
 
+    /// Where its record lies in the log.
+    pub(crate) fn range(&self) -> std::ops::Range<u64> {
+        self.physical_offset..self.end()
+    }
+
     /// The stored form.
     pub fn encode(&self) -> [u8; UNIT_BYTES as usize] {
         let mut bytes = [0; UNIT_BYTES as usize];

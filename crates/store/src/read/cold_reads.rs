@@ -3,87 +3,222 @@
 //! A volume limits both bytes and requests. One queue among many gets only its own records, many at a time. Where many readers want
 //! records of the same part of the log, that part is read whole. Always true: this is advice, and changes the result of no read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
-use disk::Segments;
-use parking_lot::Mutex;
-
+use crate::commit_log::PAGE_BYTES;
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
+use crate::state::StoreState;
 
 /// Records with no more than this between them are read together: one fetch for all costs a third of one fetch for each.
 pub(super) const GAP_BYTES: u64 = 16 << 10;
 
-/// The limits of what is asked for ahead of one consumer.
+/// The disk gets at most so many requests ahead of one reader.
+pub const AHEAD_REQUESTS: usize = 64;
+/// The other limits of what is asked for ahead of one reader.
 const AHEAD_UNITS: usize = 1_024;
-const AHEAD_REQUESTS: usize = 64;
 const AHEAD_BYTES: u64 = 4 << 20;
+const AHEAD_PARTS: usize = 16;
+/// A longer range ends at a multiple of this. Otherwise each pull of a dense backlog would add a request of its own small size.
+const STEP_BYTES: u64 = 128 << 10;
 
-/// A part of the log is read whole for so many readers. With 3,000 IOPS and 125 MiB/s, that takes as long as two requests of each.
+/// With 3,000 IOPS and 125 MiB/s, a part of the log takes as long as so many requests.
 const PART_BYTES: u64 = 1 << 20;
-const READERS_MIN: u32 = 12;
-/// The readers of so many parts are remembered.
-const PARTS_MAX: usize = 16_384;
+const PART_REQUESTS: f64 = 24.0;
+/// No part is read whole for fewer queues or lookups.
+const READERS_MIN: usize = 12;
+/// Readers that are no further apart find each other's parts in the page cache.
+const NEAR_BYTES: u64 = 256 << 20;
+/// Readers and parts are forgotten after about this time.
+const REMEMBERED_FOR: Duration = Duration::from_secs(2);
 
 /// The recent reads from the disk.
 #[derive(Debug, Default)]
 pub(crate) struct ColdReads {
-    /// By the start of a part: a bit for each of its readers. Some share a bit.
-    readers: Mutex<BTreeMap<u64, u64>>,
+    /// By a hash of the queue's name.
+    readers: BTreeMap<u64, Reader>,
+    /// By the number of a part: the pages that lookups have wanted.
+    lookups: BTreeMap<u64, BTreeSet<u64>>,
+    /// The numbers of the parts that were asked for whole.
+    whole: BTreeSet<u64>,
+    expires_at: Option<Instant>,
+}
+
+/// The reader of a queue.
+#[derive(Debug, Clone, Copy)]
+struct Reader {
+    position: u64,
+    requests_per_part: f64,
+    seen_at: Instant,
 }
 
 impl ColdReads {
-    /// Asks for the records of a queue from an offset on. Returns the offset behind the last of them.
-    pub(super) fn ask_ahead(&self, segments: &Segments, queue: &ConsumeQueue, from: u64) -> u64 {
+    /// Notes a reader. Returns whether whole parts serve it and those near it sooner than their own requests would.
+    fn add_reader(&mut self, name: u64, reader: Reader) -> bool {
+        self.expire(reader.seen_at);
+        self.readers.insert(name, reader);
+        let near =
+            self.readers.values().filter(|other| other.position.abs_diff(reader.position) <= NEAR_BYTES);
+        let mut requests = 0.0;
+        near.zip(1..).any(|(other, count): (_, usize)| {
+            requests += other.requests_per_part;
+            count >= READERS_MIN && requests >= PART_REQUESTS
+        })
+    }
+
+    /// The same for a lookup and its part.
+    fn add_lookup(&mut self, position: u64, now: Instant) -> bool {
+        self.expire(now);
+        let pages = self.lookups.entry(position / PART_BYTES).or_default();
+        pages.insert(position / PAGE_BYTES);
+        pages.len() >= READERS_MIN
+    }
+
+    fn expire(&mut self, now: Instant) {
+        if self.expires_at.is_none_or(|at| at <= now) {
+            self.expires_at = Some(now + REMEMBERED_FOR);
+            self.readers.retain(|_, reader| now < reader.seen_at + REMEMBERED_FOR);
+            self.lookups.clear();
+            self.whole.clear();
+        }
+    }
+}
+
+impl StoreState {
+    /// Asks for the records of a queue from an offset on. Returns the offset in the middle of them, at which to ask again.
+    pub(super) fn ask_ahead(&self, queue: &ConsumeQueue, from: u64) -> u64 {
         let mut units = Vec::new();
         let _met_by_the_read = queue.units(from, AHEAD_UNITS, &mut units);
-        let (mut ranges, mut bytes, mut next) = (Vec::<Range<u64>>::new(), 0, from);
-        // The units are not verified.
-        let log = segments.start()..segments.end();
-        let is_plausible =
-            |unit: &&ConsumeQueueUnit| unit.is_message() && log.contains(&unit.physical_offset);
-        for unit in units.iter().take_while(is_plausible) {
-            let last = ranges
-                .last()
-                .filter(|last| (last.end..=last.end + GAP_BYTES).contains(&unit.physical_offset));
-            let near_end = last.map(|last| last.end);
-            bytes += unit.end() - near_end.unwrap_or(unit.physical_offset);
-            if bytes > AHEAD_BYTES || ranges.len() == AHEAD_REQUESTS {
-                break;
+        let records = units.iter().take_while(|unit| unit.is_message()).map(ConsumeQueueUnit::range);
+        let (requests, mut count) = merge(records);
+        if self.has_many_readers(queue, &requests) {
+            let part_of = |unit: &ConsumeQueueUnit| unit.physical_offset / PART_BYTES;
+            let parts = units[..count].chunk_by(|left, right| part_of(left) == part_of(right));
+            count = 0;
+            for units in parts.take(AHEAD_PARTS) {
+                self.ask_whole(part_of(&units[0]));
+                count += units.len();
             }
-            match ranges.last_mut().filter(|_| near_end.is_some()) {
-                Some(last) => last.end = unit.end(),
-                None => ranges.push(unit.physical_offset..unit.end()),
-            }
-            next += 1;
+        } else {
+            requests.into_iter().for_each(|request| self.ask(request));
         }
-        let reader = queue
+        let (middle, end) = (from + count as u64 / 2, from + count as u64);
+        queue.read_ahead_at.store(if end < queue.max_offset() { middle } else { u64::MAX }, Relaxed);
+        middle
+    }
+
+    /// Keeps the disk ahead of a consumer that has read these offsets. It may have found all of them in the page cache.
+    pub(super) fn keep_ahead(&self, queue: &ConsumeQueue, read: Range<u64>) {
+        if read.contains(&queue.read_ahead_at.load(Relaxed)) {
+            self.ask_ahead(queue, read.end);
+        }
+    }
+
+    /// Asks for records that will be read one by one, if there are several and the first is not in the page cache.
+    pub(crate) fn ask_together(&self, mut records: impl Iterator<Item = Range<u64>>) {
+        if let (Some(first), Some(second)) = (records.next(), records.next())
+            && first.start < self.applied()
+            && matches!(self.segments.read_cached(first.start, 1), Ok(None))
+        {
+            let (requests, _) = merge([first, second].into_iter().chain(records));
+            requests.into_iter().for_each(|request| self.ask(request));
+        }
+    }
+
+    /// Notes a lookup that needs the disk.
+    pub(super) fn note_lookup(&self, position: u64) {
+        let is_one_of_many = self.cold_reads.lock().add_lookup(position, self.now());
+        if is_one_of_many {
+            self.ask_whole(position / PART_BYTES);
+        }
+    }
+
+    fn has_many_readers(&self, queue: &ConsumeQueue, requests: &[Range<u64>]) -> bool {
+        let [first, .., last] = requests else { return false };
+        let parts = last.start.saturating_sub(first.start).max(PART_BYTES) as f64 / PART_BYTES as f64;
+        let requests_per_part = (requests.len() - 1) as f64 / parts;
+        let name = queue
             .topic()
             .bytes()
             .fold(u64::from(queue.queue_id()), |hash, byte| runtime::mix(hash) ^ u64::from(byte));
-        for range in ranges {
-            self.ask(segments, range, reader);
-        }
-        next
+        let reader = Reader { position: first.start, requests_per_part, seen_at: self.now() };
+        self.cold_reads.lock().add_reader(name, reader)
     }
 
-    /// Asks for some bytes on behalf of the reader with this number.
-    pub(super) fn ask(&self, segments: &Segments, range: Range<u64>, reader: u64) {
-        let part = (range.start / PART_BYTES * PART_BYTES).max(segments.segment_start(range.start));
-        if self.count_reader(part, reader) {
-            segments.will_read(part, PART_BYTES as usize);
+    fn ask_whole(&self, part: u64) {
+        let is_new = self.cold_reads.lock().whole.insert(part);
+        if is_new {
+            self.ask(part * PART_BYTES..(part + 1).saturating_mul(PART_BYTES));
         }
-        segments.will_read(range.start, (range.end - range.start) as usize);
     }
 
-    /// Returns whether the part has enough readers now. Its count then begins again.
-    fn count_reader(&self, part: u64, reader: u64) -> bool {
-        let mut parts = self.readers.lock();
-        if parts.len() == PARTS_MAX {
-            parts.clear();
+    /// The range may come from a damaged unit, and may reach into the next segment.
+    fn ask(&self, range: Range<u64>) {
+        let (mut from, to) = (range.start, range.end.min(self.applied()));
+        while from < to {
+            self.segments.will_read(from, (to - from) as usize);
+            from = self.segments.segment_start(from) + self.segments.segment_bytes();
         }
-        let readers = parts.entry(part).or_default();
-        *readers |= 1_u64 << (runtime::mix(reader) % u64::from(u64::BITS));
-        readers.count_ones() >= READERS_MIN && parts.remove(&part).is_some()
+    }
+}
+
+/// The requests for the first of these records, and how many records they cover.
+fn merge(records: impl Iterator<Item = Range<u64>>) -> (Vec<Range<u64>>, usize) {
+    let (mut requests, mut bytes, mut count) = (Vec::<Range<u64>>::new(), 0, 0);
+    for record in records {
+        let is_full = requests.len() == AHEAD_REQUESTS;
+        let near = requests
+            .last_mut()
+            .filter(|last| record.start.checked_sub(last.end).is_some_and(|gap| gap <= GAP_BYTES));
+        bytes += record.end - near.as_ref().map_or(record.start, |last| last.end);
+        match near {
+            _ if bytes > AHEAD_BYTES => break,
+            Some(last) => last.end = record.end,
+            None if is_full => break,
+            None => requests.push(record),
+        }
+        count += 1;
+    }
+    if let [only] = &mut requests[..]
+        && only.end - only.start > STEP_BYTES
+    {
+        only.end = only.end.checked_next_multiple_of(STEP_BYTES).unwrap_or(only.end);
+    }
+    (requests, count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dense_backlog_is_asked_for_in_large_steps_and_a_sparse_one_by_its_records() {
+        let every = |distance: u64| merge((0..1_000).map(|nth| nth * distance..nth * distance + 1_000));
+        let (dense, count) = every(1_100);
+        assert_eq!((dense.len(), &dense[0], count), (1, &(0..9 * STEP_BYTES), 1_000));
+        let (sparse, count) = every(100_000);
+        assert_eq!((sparse.len(), &sparse[63], count), (64, &(6_300_000..6_301_000), 64));
+    }
+
+    #[test]
+    fn parts_are_read_whole_only_while_many_readers_nearby_want_much_of_them() {
+        let began = Instant::now();
+        for (others, requests_per_part, position, seconds, is_whole) in [
+            (11, 2.0, 0, 0, true),
+            (10, 9.0, 0, 0, false),
+            (99, 0.1, 0, 0, false),
+            (99, 2.0, 2 * NEAR_BYTES, 0, false),
+            (99, 2.0, 0, 5, false),
+        ] {
+            let (mut reads, other) =
+                (ColdReads::default(), Reader { position: 0, requests_per_part, seen_at: began });
+            for name in 0..others {
+                reads.add_reader(name, other);
+            }
+            let reader = Reader { position, seen_at: began + Duration::from_secs(seconds), ..other };
+            assert_eq!(reads.add_reader(others, reader), is_whole, "{others} beside {reader:?}");
+        }
     }
 }

@@ -110,12 +110,15 @@ impl StoreState {
         };
         let (mut result, mut offsets) = (ReadResult::nothing(status, next, min, max), Vec::new());
         let mut verified = VerifiedRead::for_consumer(self, began);
-        for unit in units.iter().filter(|_| status == GetStatus::NoMatchedMessage) {
+        let units = units.iter().filter(|_| status == GetStatus::NoMatchedMessage);
+        let has_tag = |unit: &LightUnit| request.tags.is_none_or(|is_wanted| is_wanted(unit.unit.tags_code));
+        self.ask_together(units.clone().filter(|unit| has_tag(unit)).map(|unit| unit.unit.range()));
+        for unit in units {
             let bytes = unit.unit.bytes as usize;
             if result.count == count_max || (result.count > 0 && result.bytes + bytes > bytes_max) {
                 break;
             }
-            if request.tags.is_none_or(|is_wanted| is_wanted(unit.unit.tags_code)) {
+            if has_tag(unit) {
                 let record = match verified.message_of(&unit.unit) {
                     Err(_) if result.count > 0 => break,
                     read => read?,

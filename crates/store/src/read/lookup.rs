@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::cold_reads::AHEAD_REQUESTS;
 use super::verified::VerifiedRead;
 use super::verified_queue::{Met, VerifiedQueue};
 use crate::commit_log::{HEAD_BYTES, IndexedProperties, LogReader, Record, store_timestamp};
@@ -15,6 +16,8 @@ use crate::state::StoreState;
 
 /// At most this many messages are compared in one query: a key that half of all messages have must not stop the broker.
 const COMPARED_MAX: usize = 65_536;
+/// The index has no sizes, so the disk is first asked for so much of each record.
+const GUESSED_BYTES: u64 = 1_536;
 
 /// Which message is meant when several have, or none has, the time asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -182,34 +185,41 @@ impl StoreState {
     /// Messages by key, newest first.
     pub(crate) fn query(&self, query: &KeyQuery<'_>) -> Result<KeyResult, StoreError> {
         let Some(index) = &self.index else { return Ok(KeyResult::default()) };
-        let mut messages = Vec::new();
-        let mut seen = HashSet::new();
-        let mut failed = None;
+        let (mut messages, mut candidates, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut compared = Ok(());
         index.find(query.hash(), query.begin, query.end, &mut |position| {
             if messages.len() >= query.count_max || seen.len() >= COMPARED_MAX {
                 return ControlFlow::Break(());
             }
-            if !seen.insert(position) {
-                return ControlFlow::Continue(());
+            candidates.extend(seen.insert(position).then_some(position));
+            if candidates.len() == AHEAD_REQUESTS.min(query.count_max - messages.len()) {
+                compared = self.matching(query, &candidates).map(|found| messages.extend(found));
+                candidates.clear();
             }
-            match self.message_at(position) {
-                Ok(Some(message)) if query.matches(&message) => messages.push(message),
-                Ok(_) => {}
-                Err(error) => {
-                    failed = Some(error);
-                    return ControlFlow::Break(());
-                }
-            }
-            ControlFlow::Continue(())
+            if compared.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
+        compared?;
+        messages.extend(self.matching(query, &candidates)?);
         let (index_timestamp, index_offset) = index.newest();
-        match failed {
-            Some(error) => Err(error),
-            None => Ok(KeyResult { messages, index_timestamp, index_offset }),
-        }
+        Ok(KeyResult { messages, index_timestamp, index_offset })
     }
 
-    fn unit(&self, queue: &ConsumeQueue, offset: u64) -> Result<Option<ConsumeQueueUnit>, StoreError> {
+    /// Those of the messages at these positions that a query wants.
+    fn matching(&self, query: &KeyQuery<'_>, positions: &[u64]) -> Result<Vec<Bytes>, StoreError> {
+        self.ask_together(positions.iter().map(|at| *at..at.saturating_add(GUESSED_BYTES)));
+        let mut messages = Vec::new();
+        for position in positions {
+            messages.extend(self.message_at(*position)?.filter(|message| query.matches(message)));
+        }
+        Ok(messages)
+    }
+
+    /// The unit at an offset, if it names a kept message.
+    pub(crate) fn unit(
+        &self,
+        queue: &ConsumeQueue,
+        offset: u64,
+    ) -> Result<Option<ConsumeQueueUnit>, StoreError> {
         if offset < queue.min_offset() || offset >= queue.max_offset() {
             return Ok(None);
         }

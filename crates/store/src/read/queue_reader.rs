@@ -89,6 +89,7 @@ impl StoreState {
         let read = VerifiedQueue::new(self, queue, read);
         let limits = self.read_limits.read();
         let (found, shown_end) = Gathering::new(self, &limits, request, read).gather(min, max)?;
+        self.keep_ahead(queue, offset..found.next_begin_offset);
         self.will_show(queue, found.next_begin_offset, shown_end)?;
         Ok(found)
     }

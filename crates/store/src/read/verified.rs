@@ -70,7 +70,7 @@ pub(crate) struct VerifiedRead<'a> {
     has_sound_pages: bool,
     /// The queue that is read in its order, and the offset of the record that is fetched next.
     pub(super) place: Option<(&'a ConsumeQueue, u64)>,
-    /// The disk was asked for that queue's records before this offset.
+    /// Before this offset, the disk need not be asked for more of that queue's records.
     asked_to: u64,
     /// What lies around the record that was examined last.
     around: Option<Around>,
@@ -238,9 +238,8 @@ impl<'a> VerifiedRead<'a> {
         }
         match self.place {
             Some((_, offset)) if offset < self.asked_to => {}
-            Some((queue, offset)) => self.asked_to = state.cold_reads.ask_ahead(segments, queue, offset),
-            // Lookups in different pages count as different readers.
-            None => state.cold_reads.ask(segments, from..to, from / PAGE_BYTES),
+            Some((queue, offset)) => self.asked_to = state.ask_ahead(queue, offset),
+            None => state.note_lookup(from),
         }
         let start = segments.segment_start(from);
         let from = start.max(from / PAGE_BYTES * PAGE_BYTES);

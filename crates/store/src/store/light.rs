@@ -40,6 +40,7 @@ impl MessageStore {
         let Some((queue, units)) = found else { return Ok(None) };
         let (mut messages, mut bytes) = (Vec::with_capacity(units.len()), 0);
         let mut read = VerifiedRead::for_consumer(&self.state, self.state.now());
+        self.state.ask_together(units.iter().map(|unit| unit.unit.range()));
         for unit in &units {
             bytes += unit.unit.bytes as usize;
             match LightMessage::read(&mut read, unit) {

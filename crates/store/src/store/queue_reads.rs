@@ -38,6 +38,14 @@ impl MessageStore {
         local
     }
 
+    /// Has the disk start to read messages that [`Self::message_in_queue`] will be asked for: at most
+    /// [`AHEAD_REQUESTS`](crate::AHEAD_REQUESTS), unless they are neighbours. Those reads report errors.
+    pub fn will_read(&self, topic: &str, queue_id: u32, offsets: impl Iterator<Item = u64>) {
+        let Some(queue) = self.find_queue(topic, queue_id) else { return };
+        let units = offsets.filter_map(|offset| self.state.unit(&queue, offset).ok()?);
+        self.state.ask_together(units.map(|unit| unit.range()));
+    }
+
     /// The first readable offset of a queue; 0 when there is no such queue. For a light queue it may read the disk; if that fails, or
     /// its first messages have expired in tiered storage, the offset is too low.
     pub fn min_offset(&self, topic: &str, queue_id: u32) -> u64 {

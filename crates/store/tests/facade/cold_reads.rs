@@ -77,7 +77,12 @@ impl Backlog {
             evict(&self.home);
             let before = asked();
             work();
-            asked() - before
+            let cost = asked() - before;
+            // A page cannot be evicted while the disk reads it.
+            for (at, record) in &self.sent {
+                self.segments.read_exactly(*at, record.len()).unwrap();
+            }
+            cost
         };
         (0..3).map(run).min().unwrap()
     }
@@ -118,6 +123,17 @@ async fn a_sparse_read_asks_the_disk_for_little_more_than_the_pages_of_its_recor
     let scrub = || drop(backlog.segments.read_once(0, 8 << 20).unwrap());
     let both = backlog.cost_of(|| (0..2).for_each(|_| scrub()));
     assert!(both >= backlog.cost_of(scrub) * 3 / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_disk_is_asked_for_the_next_records_before_they_are_read() {
+    let backlog = Backlog::new().await;
+    let (store, all) = (&backlog.store, backlog.cost_of(|| backlog.pull_all()));
+    let first_pull = backlog.cost_of(|| assert_eq!(store.read(&request("T", 7, 0)).unwrap().count, 32));
+    let announced = backlog.cost_of(|| store.will_read("T", 7, 0..ENTRIES));
+    for asked in [first_pull, announced] {
+        assert!((all * 3 / 4..=all * 5 / 4).contains(&asked), "{asked} of {all} bytes");
+    }
 }
 
 #[tokio::test(start_paused = true)]
