@@ -56,8 +56,9 @@ impl RaftLog {
         !self.replica.log.begins_with_classic_store()
     }
 
-    /// Notes that there is a group without this node. This is forgotten as soon as the node is a member.
-    pub fn stand_outside(&self) {
-        self.replica.cast_out(Outcast::NotAMember);
+    /// Notes that there is a group without this node. This is forgotten as soon as the node is a member. Returns false if the
+    /// group is known to have this node, with another store.
+    pub fn stand_outside(&self) -> bool {
+        self.replica.cast_out(Outcast::NotAMember)
     }
 }

@@ -89,11 +89,7 @@ impl RaftLog {
         self.host.run(self.changes.clone().add_members([(node, member)].into())).await??;
         // It may have been a member already, of the other kind.
         self.mark(node, is_standby).await?;
-        if is_standby {
-            self.until_caught_up(node).await
-        } else {
-            self.host.run(self.changes.clone().until_voter(node, store)).await?
-        }
+        if is_standby { self.until_caught_up(node).await } else { self.until_voter(node).await }
     }
 
     /// Sets or clears the mark of a standby. A standby loses its vote with the same change.
@@ -116,9 +112,7 @@ impl RaftLog {
     }
 
     async fn until_voter(&self, node: u64) -> Result<(), GroupError> {
-        let members = self.changes.members()?.members;
-        let store = members.nodes.get(&node).map_or(0, |member| member.store);
-        self.host.run(self.changes.clone().until_voter(node, store)).await?
+        self.host.run(self.changes.clone().until_voter(node)).await?
     }
 
     async fn until_caught_up(&self, node: u64) -> Result<(), GroupError> {
@@ -148,14 +142,14 @@ impl RaftLog {
             return Ok(());
         }
         if wanted.voters != before.voters {
-            self.check_majority(&wanted).await?;
+            self.check_majority(&wanted.voters).await?;
         }
         self.host.run(self.changes.clone().replace_members(id, wanted.voters, wanted.nodes)).await?
     }
 
     /// Returns as soon as a majority of the voters has shown that it keeps up.
-    async fn check_majority(&self, wanted: &Wanted) -> Result<(), GroupError> {
-        if wanted.voters.is_empty() {
+    pub(crate) async fn check_majority(&self, wanted: &BTreeSet<u64>) -> Result<(), GroupError> {
+        if wanted.is_empty() {
             return Err(GroupError::Invalid("a group cannot lose its last voter".to_owned()));
         }
         let ask = |&node: &u64| {
@@ -163,8 +157,8 @@ impl RaftLog {
             let answers = async move { keeps_up(&replica, &caller, status, node).await };
             async move { (node, self.host.run(answers).await) }
         };
-        let mut asked: FuturesUnordered<_> = wanted.voters.iter().map(ask).collect();
-        let (voters, mut silent) = (wanted.voters.len(), wanted.voters.clone());
+        let mut asked: FuturesUnordered<_> = wanted.iter().map(ask).collect();
+        let (voters, mut silent) = (wanted.len(), wanted.clone());
         while let Some((node, answers)) = asked.next().await {
             if answers? {
                 silent.remove(&node);
@@ -178,7 +172,7 @@ impl RaftLog {
         Err(GroupError::Invalid(format!(
             "the change would stop the group: its voters would be {}, and without {} they have no majority. Check the id, or first \
              start, repair or remove the voters that do not respond or do not keep up",
-            names(&wanted.voters),
+            names(wanted),
             names(&silent)
         )))
     }

@@ -110,6 +110,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "retention",
             "questions",
             "member_changes",
+            "rejoining",
             "configured_members",
             "identity",
             "survey",
@@ -134,7 +135,7 @@ const REPLICA: (&str, &str) = (
     "keys absences answered in_flight leader_state room_search machine_health group_clock group_history name_server_answers log_start \
      version_table replica_addresses state_file snapshot derived_state integrity role apply stamper \
      replica questions noted loss leader_transfer group_view group_identity name_servers upgrade membership configured_peers founding \
-     clock_comparison disk_full sick_leader preferred_leader retention comparison answers watch replica_log \
+     rejoining clock_comparison disk_full sick_leader preferred_leader retention comparison answers watch replica_log \
      start_log classic_store legacy_format salvage new_group startup mod",
 );
 

@@ -177,6 +177,8 @@ async fn a_group_that_loses_replicas_raises_its_alerts() {
     .await;
     assert_fires(&healthy, &page(trio.running(leader)).await, &["RaftReplicaDown"]);
 
+    // A majority would take the new disk in.
+    trio.stop_one(second).await;
     trio.empty_disk_of(first);
     trio.start_again(first).await;
     until_asked("the replica with the new disk says that it needs an operator", async || {
@@ -190,7 +192,6 @@ async fn a_group_that_loses_replicas_raises_its_alerts() {
     );
 
     trio.stop_one(first).await;
-    trio.stop_one(second).await;
     until_asked("the last one has no majority", async || {
         sum(&page(trio.running(leader)).await, "rocketmq_raft_has_leader", &[]) == 0.0
     })

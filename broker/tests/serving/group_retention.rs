@@ -10,6 +10,7 @@ use protocol::{RemotingCommand, RequestCode};
 use tokio::time::{Instant, sleep};
 
 use crate::group_version::{HOLD, finalize};
+use crate::rejoining::until_back;
 use crate::simulated::copy;
 use crate::support::until_asked;
 use crate::trio::{Trio, stored};
@@ -96,6 +97,26 @@ async fn a_majority_that_is_short_of_space_deletes_early_on_all_replicas_as_far_
         assert_eq!(deleted(&trio), [1; 3]);
         trio.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_emptied_replica_and_then_its_old_volume_get_what_retention_has_left() {
+    let mut trio = filled(&[]).await;
+    trio.stop_one(2).await;
+    let unmounted = trio.mount(2, MemDisk::new().into());
+    [0, 1].into_iter().for_each(|number| fill_disk(&trio, number, 87));
+    sleep(CHECKS).await;
+    assert!(!trio.disk(0).exists(&segment(&trio, 0, 0)));
+    [0, 1].into_iter().for_each(|number| trio.disk(number).set_capacity(None));
+    trio.start_again(2).await;
+    until_back(&trio, 2).await;
+    assert_serves(&trio, 2, 10).await;
+    trio.stop_one(2).await;
+    trio.mount(2, unmounted);
+    trio.start_again(2).await;
+    until_back(&trio, 2).await;
+    assert_serves(&trio, 2, 10).await;
+    trio.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

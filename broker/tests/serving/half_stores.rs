@@ -160,7 +160,7 @@ async fn a_replica_without_one_half_is_refused_and_starts_whole_afterwards() {
             properties.insert(*key, *value);
         }
         let text = trio.try_start_from(2, &properties).await.err().expect("refused").to_string();
-        assert!(text.contains("mount its volume") && text.contains("addReplica"), "{text}");
+        assert!(text.contains("mount its volume") && text.contains("copies the log"), "{text}");
         assert!(content(trio.disk(2), Path::new("/")) == before, "the refused start has written");
     }
     trio.start_again(2).await;

@@ -37,6 +37,7 @@ mod pops;
 mod pops_and_changes;
 mod pops_that_wait;
 mod pulls;
+mod rejoining;
 mod repeated_sends;
 mod replication;
 mod restarts;

@@ -17,7 +17,7 @@ use crate::trio::{Load, Trio, assert_kept, host, stored};
 const ONE_WAY: Duration = Duration::from_millis(40);
 
 /// A group that n0 leads, with so many standbys at another site.
-async fn with_standbys(count: usize) -> Trio {
+pub async fn with_standbys(count: usize) -> Trio {
     let mut trio = Trio::start(&[("mappedFileSizeCommitLog", "5246976")]).await;
     trio.hand_over_to(0).await;
     trio.client(0).send("TopicA", 0, "first", "").await;
@@ -41,7 +41,7 @@ async fn update(trio: &Trio, node: usize, address: Option<String>, standby: bool
     outcome(trio.client(trio.leader().await).ask(RequestCode::RaftUpdateReplica, &header).await)
 }
 
-async fn remove(trio: &Trio, node: usize) -> Result<(), String> {
+pub async fn remove(trio: &Trio, node: usize) -> Result<(), String> {
     let header = RaftRemoveReplicaRequestHeader { node: format!("n{node}").into() };
     outcome(trio.client(trio.leader().await).ask(RequestCode::RaftRemoveReplica, &header).await)
 }
@@ -50,12 +50,12 @@ fn outcome(answer: RemotingCommand) -> Result<(), String> {
     if answer.code == 0 { Ok(()) } else { Err(answer.remark.unwrap_or_default()) }
 }
 
-async fn status(trio: &Trio, number: usize) -> RaftStatusBody {
+pub async fn status(trio: &Trio, number: usize) -> RaftStatusBody {
     let answer = trio.client(number).call(RemotingCommand::request(RequestCode::RaftStatus)).await;
     RaftStatusBody::decode(&answer.body).expect("a status")
 }
 
-async fn is_ready(trio: &Trio, number: usize) -> bool {
+pub async fn is_ready(trio: &Trio, number: usize) -> bool {
     trio.client(number).call(RemotingCommand::request(RequestCode::Ready)).await.code == 0
 }
 

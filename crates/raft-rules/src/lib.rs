@@ -6,11 +6,13 @@
 mod founding;
 mod identity;
 mod known_group;
+mod rejoining;
 mod take_over;
 mod voting_right;
 
 pub use founding::{Bootstrap, Founder, NotFounded, may_found};
 pub use identity::{GroupIdentity, LogEnd, Mark, second_of};
 pub use known_group::{Claim, KnownGroup, Objection, Witness};
+pub use rejoining::{RejoinStep, Seat};
 pub use take_over::{Survey, Survivor, TakeOverRefused};
 pub use voting_right::{Past, VotingRight};

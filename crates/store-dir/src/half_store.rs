@@ -70,8 +70,7 @@ fn after_loss_of_root(role: Role, root: &Path) -> String {
     }
 }
 
-const REPLACE: &str =
-    "empty both directories, start the replica, and run mqadmin addReplica: it copies the log of the others";
+const REPLACE: &str = "empty both directories and start the replica: it copies the log of the others";
 
 /// The commit log, and what the checkpoint says of it.
 #[derive(Debug, Clone)]

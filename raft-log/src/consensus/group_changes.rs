@@ -56,19 +56,26 @@ impl GroupChanges {
         self.change(Change::AddNodes(members)).await
     }
 
-    /// Waits until this member, with this store, has a vote.
-    pub(crate) async fn until_voter(self, node: u64, store: u128) -> Result<(), GroupError> {
+    /// Waits until this member has a vote. Fails if it is removed or made a standby meanwhile.
+    pub(crate) async fn until_voter(self, node: u64) -> Result<(), GroupError> {
+        let is_given_up = |metrics: &RaftMetrics<Types>| {
+            metrics.membership_config.membership().get_node(&node).is_none_or(|member| member.is_standby)
+        };
         let is_done = |metrics: &RaftMetrics<Types>| {
             let membership = metrics.membership_config.membership();
-            let is_known = membership.get_node(&node).is_some_and(|member| member.store == store);
             // With two sets of voters, or before a majority has it, the change is not complete.
             let has_vote = matches!(&membership.get_joint_config()[..], [voters] if voters.contains(&node));
             let is_committed = metrics.membership_config.log_id() <= &metrics.local_committed;
-            !metrics.state.is_leader() || (is_known && has_vote && is_committed)
+            !metrics.state.is_leader() || is_given_up(metrics) || (has_vote && is_committed)
         };
         match self.0.wait(None).metrics(is_done, "the member votes").await {
-            Ok(metrics) if metrics.state.is_leader() => Ok(()),
-            Ok(metrics) => Err(GroupError::NotLeader { leader: metrics.current_leader }),
+            Ok(metrics) if !metrics.state.is_leader() => {
+                Err(GroupError::NotLeader { leader: metrics.current_leader })
+            }
+            Ok(metrics) if is_given_up(&metrics) => Err(GroupError::Invalid(format!(
+                "n{node} was removed or made a standby before it had a vote"
+            ))),
+            Ok(_) => Ok(()),
             Err(_) => Err(GroupError::Stopped),
         }
     }

@@ -31,6 +31,11 @@ pub(crate) fn translate(metrics: &RaftMetrics<Types>, replica: &Replica) -> Stat
     let are_known = membership.nodes().all(|(id, node)| node.store != 0 || !voters.contains(id));
     replica.acked.note_progress(leads, metrics.local_committed.map(|id| id.index));
     replica.note_voters(&voters, membership.get_joint_config().len() > 1);
+    if !replica.is_member() {
+        replica.joining.note_unnamed(replica.is_formed() || replica.leader_last().is_some());
+    } else if metrics.membership_config.log_id().map(|id| id.index) <= replica.applied.index() {
+        replica.joining.note_joined();
+    }
     let matched = |node: &u64| {
         let replication = metrics.replication.as_ref()?;
         replication.get(node)?.map(|id| id.index)

@@ -58,7 +58,7 @@ pub(crate) async fn run(
 
 /// Runs openraft's election timer only while this node may vote for itself, and misses its leader's heartbeat.
 pub(crate) fn switch_elections(raft: &RaftHandle, replica: &Replica) {
-    let is_on = !replica.pulse.is_calm() && replica.eligibility.may_vote_for(replica.log.last());
+    let is_on = !replica.pulse.is_calm() && replica.may_campaign();
     let config = raft.runtime_config();
     if config.is_elect_enabled() != is_on {
         config.elect(is_on);

@@ -49,9 +49,12 @@ type BoxStream<'a, T> = Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
 pub(crate) struct PeerClients {
     replica: Arc<Replica>,
     caller: Caller,
-    controls: BTreeMap<u64, Arc<Mutex<Option<Connection>>>>,
+    /// By node and store: the vote of a replaced store must not count for its successor.
+    controls: BTreeMap<(u64, u128), SharedConnection>,
     refusals: BTreeMap<u64, LastRefusal>,
 }
+
+type SharedConnection = Arc<Mutex<Option<Connection>>>;
 
 /// The member's last refusal, if it still refuses.
 type LastRefusal = Arc<parking_lot::Mutex<Option<Refusal>>>;
@@ -69,7 +72,8 @@ impl RaftNetworkFactory<Types> for PeerClients {
         let (replica, caller) = (self.replica.clone(), self.caller.clone());
         let refusal = self.refusals.entry(target).or_default().clone();
         let peer = Peer { replica, caller, target, member: member.clone(), refusal };
-        let control = self.controls.entry(target).or_default().clone();
+        self.controls.retain(|(node, store), _| *node != target || *store == member.store);
+        let control = self.controls.entry((target, member.store)).or_default().clone();
         PeerClient { peer, idle: None, append_timeout: APPEND_TIMEOUT, control }
     }
 
@@ -84,7 +88,7 @@ pub(crate) struct PeerClient {
     /// The connection for entries or heartbeats, while no stream uses it.
     pub(super) idle: Option<Connection>,
     append_timeout: Duration,
-    control: Arc<Mutex<Option<Connection>>>,
+    control: SharedConnection,
 }
 
 /// A member, and how to reach it.

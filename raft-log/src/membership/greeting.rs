@@ -27,10 +27,9 @@ pub(crate) fn judge(hello: &Hello, replica: &Replica) -> Result<Welcome, Refusal
     if hello.to != manifest.node {
         return Err(if is_itself { Refusal::Itself } else { Refusal::Node { asked: hello.to } });
     }
-    let (is_formed, known_store, has_joined) = {
+    let (is_formed, known_store) = {
         let members = replica.members.read();
-        let store_of = |node| members.get(&node).map(|member| member.store);
-        (!members.is_empty(), store_of(hello.from), store_of(manifest.node) == Some(manifest.store))
+        (!members.is_empty(), members.get(&hello.from).map(|member| member.store))
     };
     let is_known = known_store.is_some_and(|store| store != 0 && store == hello.from_store);
     let knows_us = hello.to_store != 0 && hello.to_store == manifest.store;
@@ -49,8 +48,10 @@ pub(crate) fn judge(hello: &Hello, replica: &Replica) -> Result<Welcome, Refusal
     if hello.channel != Channel::Greeting {
         match known_store {
             // A new member that copies the log meets old members first. The leader may have begun a new group since.
-            // No change waits for a standby, so it may have missed that the leader's store was replaced.
-            Some(_) if knows_us && (!has_joined || replica.is_standby(manifest.node)) => {}
+            Some(_) if knows_us && (!replica.is_member() || replica.is_standby(manifest.node)) => {}
+            // This node may have missed that the caller's store was replaced. If instead the caller is the replaced store, it lacks
+            // the committed entry that took its vote, and Raft does not elect it.
+            Some(store) if knows_us && store != 0 => {}
             // A member whose store the group does not know yet may have been in another group. But while this node holds no
             // more than its own first entry, its attempt to form a group may have failed, and it talks to every caller.
             Some(0) if replica.log.last().is_some_and(|last| last.index > 0) => {
@@ -68,7 +69,7 @@ pub(crate) fn judge(hello: &Hello, replica: &Replica) -> Result<Welcome, Refusal
     }
     let acked = replica.acked.of(hello.from_store);
     // Only a caller that knows which store it calls can have looked up what that store acknowledged to it.
-    if is_known && knows_us {
+    if knows_us && !is_itself {
         replica.compare_acked(hello.from, hello.acked);
     }
     // Two replicas that copy a store must not form a group without it while its leader is down.
@@ -172,13 +173,14 @@ mod tests {
     }
 
     #[test]
-    fn the_members_before_a_node_joined_do_not_make_it_refuse_the_leader_that_added_it() {
+    fn a_caller_with_a_store_that_this_log_does_not_name_yet_is_served_if_it_knows_this_store() {
         let replica = formed();
         let store = replica.log.manifest().store;
         let renewed = hello(&replica, (1, 8), store, Channel::Append);
         judge(&renewed, &replica).unwrap();
         replica.members.write().insert(2, Member::new(String::new(), store));
-        assert_eq!(judge(&renewed, &replica), Err(Refusal::CallerReplaced));
+        judge(&renewed, &replica).unwrap();
+        assert_eq!(judge(&Hello { to_store: 0, ..renewed }, &replica), Err(Refusal::CallerReplaced));
     }
 
     #[test]

@@ -7,6 +7,7 @@ pub(crate) mod commit_marks;
 pub(crate) mod greeting;
 pub(crate) mod greeting_limit;
 pub(crate) mod group_file;
+pub(crate) mod joining;
 pub(crate) mod keeping_up;
 pub(crate) mod leader_signs;
 pub(crate) mod log_loss_check;

@@ -16,6 +16,7 @@ use crate::fatal::Fatal;
 use crate::membership::acked_index::AckedIndex;
 use crate::membership::commit_marks::CommitMarks;
 use crate::membership::group_file::GroupFile;
+use crate::membership::joining::Joining;
 use crate::membership::leader_signs::LeaderSigns;
 use crate::membership::members_with_data::MembersWithData;
 use crate::membership::pulse::Pulse;
@@ -44,6 +45,8 @@ pub trait Answering: Send + Sync + std::fmt::Debug {
 pub(crate) struct Replica {
     pub(crate) runtime: Runtime,
     pub(crate) node: u64,
+    /// The identity of this store.
+    store: u128,
     pub(crate) log: Arc<Log>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) fatal: Fatal,
@@ -96,7 +99,7 @@ pub(crate) struct Replica {
     pub(crate) needed_from: Arc<AtomicU64>,
     /// Whether openraft has taken over the recovered log.
     pub(crate) is_running: AtomicBool,
-    outcast: Mutex<Option<Outcast>>,
+    pub(crate) joining: Joining,
     /// The leader's last index in its last request, plus one; 0 before there was any.
     leader_next: AtomicU64,
 }
@@ -157,6 +160,7 @@ impl Replica {
         Ok(Self {
             runtime,
             node,
+            store: log.manifest().store,
             log,
             snapshots,
             fatal,
@@ -191,7 +195,7 @@ impl Replica {
             needed_from: Arc::new(AtomicU64::new(u64::MAX)),
             expired_before: AtomicU64::new(0),
             is_running: AtomicBool::new(false),
-            outcast: Mutex::default(),
+            joining: Joining::default(),
             leader_next: AtomicU64::new(0),
         })
     }
@@ -233,11 +237,23 @@ impl Replica {
         self.voters.read().as_ref().is_some_and(|voters| voters.iter().eq([&self.node]))
     }
 
-    /// Notes that the group does not treat this node as a member.
-    pub(crate) fn cast_out(&self, why: Outcast) {
-        if self.outcast.lock().replace(why) != Some(why) {
+    /// Whether the members name this node with this store. A store that copies the log passes members that name its predecessor.
+    pub(crate) fn is_member(&self) -> bool {
+        self.members.read().get(&self.node).is_some_and(|me| me.store == self.store)
+    }
+
+    /// Whether this node may ask for votes, which counts its own.
+    pub(crate) fn may_campaign(&self) -> bool {
+        self.is_member() && self.eligibility.may_vote_for(self.log.last())
+    }
+
+    /// Notes that the group does not treat this node as a member. Returns whether the reason is new.
+    pub(crate) fn cast_out(&self, why: Outcast) -> bool {
+        let is_new = self.joining.cast_out(why, self.runtime.now());
+        if is_new {
             self.changed.notify_one();
         }
+        is_new
     }
 
     /// Retires this node for good if that generation supersedes its own.
@@ -258,12 +274,8 @@ impl Replica {
         if let Some(generation) = self.group.superseded_by() {
             return Some(Outcast::Retired { generation });
         }
-        let mut outcast = self.outcast.lock();
-        let own_store = self.log.manifest().store;
-        if outcast.is_some() && self.members.read().get(&self.node).is_some_and(|me| me.store == own_store) {
-            *outcast = None;
-        }
-        *outcast
+        let is_copying = || self.leader_last().is_some() && !self.log.has_records_of_its_own();
+        self.joining.outcast(|| self.is_member() || is_copying(), self.runtime.now())
     }
 
     /// The other members whose stores are known.

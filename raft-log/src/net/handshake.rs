@@ -87,9 +87,9 @@ pub(crate) enum Refusal {
     Stranger,
     #[error("it is not node {asked}")]
     Node { asked: u64 },
-    #[error("its store was replaced: it must be removed from the group and added again")]
+    #[error("it has another store than the caller knows")]
     StoreReplaced,
-    #[error("the caller's store was replaced: it must be removed from the group and added again")]
+    #[error("it knows the caller by another store")]
     CallerReplaced,
     #[error("the group does not know the caller's store yet: it was absent when the group was formed")]
     CallerUnknown,

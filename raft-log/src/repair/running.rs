@@ -173,7 +173,7 @@ pub(crate) fn advice(hole: &Hole) -> String {
         format!("{hole}. These messages have expired. Check this disk")
     } else if hole.is_final() {
         format!(
-            "{hole}. If the other members serve, replace this replica with an empty disk: mqadmin removeReplica, then addReplica. \
+            "{hole}. If the other members serve, start this replica with an empty disk. \
              Otherwise {SALVAGE}"
         )
     } else {

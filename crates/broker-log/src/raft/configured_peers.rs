@@ -31,8 +31,7 @@ impl RaftReplica {
         self.check_id(&answers)?;
         if answers.values().any(|answer| *answer == Answerer::Taken) {
             let settled = status.wait_for(is_settled);
-            if tokio::time::timeout(LEADER_WITHIN, settled).await.is_err() {
-                self.log.stand_outside();
+            if tokio::time::timeout(LEADER_WITHIN, settled).await.is_err() && self.log.stand_outside() {
                 // The status changes a moment later, and the broker's start reads it.
                 let outside = status.wait_for(|status| status.outcast.is_some());
                 drop(tokio::time::timeout(LEADER_WITHIN, outside).await);
@@ -87,9 +86,6 @@ impl RaftReplica {
             }
         }
         if !taken_in.is_empty() {
-            let peers = self.log.status().borrow().peers.clone();
-            let voters = peers.iter().filter(|peer| peer.is_voter).map(|peer| peer.node);
-            self.log.change_membership(voters.chain(taken_in.iter().copied()).collect()).await?;
             tracing::info!(members = ?taken_in, "added the missing peers of dLegerPeers to the group");
         }
         Ok(taken)

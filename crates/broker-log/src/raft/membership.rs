@@ -130,6 +130,7 @@ impl RaftReplica {
             Role::Stopped => Some("does not vote"),
             Role::Learner if !status.is_standby(self.number) => Some("does not vote"),
             _ if status.may_not_vote || status.outcast.is_some() => Some("does not vote"),
+            _ if self.is_joining() => Some(CATCHING_UP),
             _ if self.integrity().standing.differs() => Some("has diverged from another replica"),
             _ if self.missing_bytes() > 0
                 && (status.role != Role::Follower || !self.log_start.stays_incomplete()) =>
@@ -253,6 +254,11 @@ impl RaftReplica {
     /// Whether a later generation has taken the group over, so that this replica takes no part in anything.
     pub fn is_retired(&self) -> bool {
         self.log.is_retired()
+    }
+
+    /// Whether this replica has a new store, and does not have the tables of its group yet.
+    pub fn is_joining(&self) -> bool {
+        self.log.is_joining()
     }
 
     /// The identity of this replica's store, which only its group knows.

@@ -34,6 +34,7 @@ mod new_group;
 mod noted;
 mod preferred_leader;
 mod questions;
+mod rejoining;
 mod replica;
 mod replica_addresses;
 mod replica_log;

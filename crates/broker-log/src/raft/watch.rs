@@ -13,7 +13,7 @@ use super::replica::RaftReplica;
 use super::role::{self, Act};
 use super::{
     answers, clock_comparison, comparison, configured_peers, disk_full, group_identity, preferred_leader,
-    retention, sick_leader, upgrade,
+    rejoining, retention, sick_leader, upgrade,
 };
 use crate::state::{Change, Stamp, TableId};
 use crate::{BrokerLog, Leadership, LogOwner};
@@ -41,6 +41,7 @@ pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
     let forming = Arc::clone(replica);
     tasks.until_stopped("raft form", async move { forming.form().await });
     tasks.until_stopped("raft members", configured_peers::take_in(Arc::clone(replica)));
+    tasks.until_stopped("raft rejoining", rejoining::keep_taking_back(Arc::clone(replica)));
     tasks.until_stopped("raft version", upgrade::keep_choosing_first_version(Arc::clone(replica), held));
     tasks.until_stopped("raft identity", group_identity::keep_identified(Arc::clone(replica)));
     tasks.until_stopped("raft retention", retention::keep_checking(Arc::clone(replica)));

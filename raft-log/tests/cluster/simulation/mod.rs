@@ -4,6 +4,7 @@ mod damage_everywhere;
 mod expired_damage;
 mod founding;
 mod leadership;
+mod rejoining;
 mod snapshots;
 mod standbys;
 mod unrepaired_damage;

@@ -100,7 +100,8 @@ async fn status(call: &Call<'_>, address: &str) -> Result<RaftStatusBody, AdminE
 
 /// The progress of one member, as its leader reports it.
 fn seen_by(leader: &RaftStatusBody, node: &str) -> Option<Progress> {
-    let member = leader.peers.iter().find(|peer| peer.node == node && peer.matched >= 0);
+    let member =
+        leader.peers.iter().find(|peer| peer.node == node && peer.matched >= 0 && peer.alive != "no");
     let member = member.filter(|peer| peer.is_voter || peer.is_standby)?;
     leader.ready.then_some(Progress { replica: member.matched, leader: leader.last })
 }

@@ -81,7 +81,7 @@ async fn attempt(replica: &Arc<RaftReplica>) -> Result<(), Duration> {
                 tracing::error!(
                     index, from, %error,
                     "this replica cannot rebuild its consume queues and tables, and tries again. If that fails too, replace it \
-                     with an empty disk: mqadmin removeReplica, then addReplica"
+                     with an empty disk"
                 );
                 pause = FAILED_PAUSE;
             }
