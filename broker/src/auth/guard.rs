@@ -40,6 +40,8 @@ pub(crate) struct AuthGuard {
     is_replica: bool,
     /// The user of this cluster's brokers, even before the tables contain it.
     inner: Option<Arc<User>>,
+    /// The administrator that the configuration creates.
+    initial: Option<User>,
     /// The key with which other brokers of the group prove that they are.
     link_key: Option<SigningKey>,
     unsigned: Vec<i32>,
@@ -66,6 +68,7 @@ impl AuthGuard {
             cluster: config.broker.cluster_name.clone(),
             is_replica: config.raft.enabled,
             inner: keys.inner_user().and_then(|user| User::create(user).ok()).map(Arc::new),
+            initial: keys.init_user().and_then(|user| User::create(user).ok()),
             link_key: keys.credentials().map(|credentials| credentials.link_key()),
             unsigned: codes(&keys.authentication_whitelist),
             unlimited: codes(&keys.authorization_whitelist),
@@ -120,7 +123,24 @@ impl AuthGuard {
         was_checked || self.user(request.user()).is_ok_and(is_signed)
     }
 
+    /// The configured administrator, if it asks for the status of a replica that has no users yet. It may do nothing else: the group
+    /// may have changed its password.
+    fn initial_asking(&self, code: RequestCode, request: &Request) -> Option<&User> {
+        use RequestCode::{
+            GetBrokerConfig, GetBrokerHaStatus, GetBrokerRuntimeInfo, GetDiagnostics, RaftStatus,
+        };
+        let is_status = matches!(
+            code,
+            RaftStatus | GetDiagnostics | GetBrokerRuntimeInfo | GetBrokerHaStatus | GetBrokerConfig
+        );
+        let applies = is_status && self.is_replica && self.parts.users.len() == 0;
+        self.initial.as_ref().filter(|user| applies && user.name() == request.user())
+    }
+
     fn check_user(&self, code: RequestCode, request: &Request, host: IpAddr) -> Result<(), AuthError> {
+        if self.initial_asking(code, request).is_some_and(|user| user.check_proof(request.proof()).is_ok()) {
+            return Ok(());
+        }
         let number = code.number();
         let name = Some(request.user()).filter(|name| !name.is_empty());
         if !self.unsigned.contains(&number) {

@@ -108,7 +108,8 @@ impl Authenticator {
 
     /// Succeeds if a broker accepts the claim. Usually the first one does, and only then are the others not asked.
     pub(super) async fn authenticate(&self, claim: &Claim, peer: SocketAddr) -> Outcome<()> {
-        let first = match self.local.first() {
+        let has_users = |name: &str| self.cluster.find(name).is_some_and(|local| local.replica().is_some());
+        let first = match self.local.iter().find(|name| has_users(name)) {
             Some(local) => Some(Arc::clone(local)),
             None => self.brokers().await.into_iter().next(),
         };

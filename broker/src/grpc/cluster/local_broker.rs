@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use crate::config::{Identity, LiveConfig};
 use crate::consumer_group::GroupTable;
 use crate::log::BrokerLog;
+use crate::log::raft::RaftReplica;
 use crate::request::Dispatch;
 use crate::topic::TopicTable;
 
@@ -40,7 +41,8 @@ impl LocalBroker {
         self.is_stopped.store(true, Relaxed);
     }
 
-    pub(super) fn is_running(&self) -> bool {
-        !self.is_stopped.load(Relaxed)
+    /// Whether it runs, and has the users and topics of its broker name.
+    pub(super) fn is_usable(&self) -> bool {
+        !self.is_stopped.load(Relaxed) && !self.parts.log.replica().is_some_and(RaftReplica::is_joining)
     }
 }

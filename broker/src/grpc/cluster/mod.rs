@@ -97,12 +97,12 @@ impl Cluster {
     ) -> impl Future<Output = Outcome<RemotingCommand>> + use<'a> {
         let local = self.local.iter().find(|upstream| **upstream.name() == *broker);
         if let Some((upstream, replica)) = local
-            .filter(|upstream| !upstream.is_unlisted_slave())
+            .filter(|upstream| !upstream.needs_lookup())
             .and_then(|upstream| Some((upstream, upstream.serving_replica()?)))
         {
             return Either::Left(upstream.call_local(replica, command, caller));
         }
-        Either::Right(match self.find(broker).filter(|upstream| !upstream.is_unlisted_slave()) {
+        Either::Right(match self.find(broker).filter(|upstream| !upstream.needs_lookup()) {
             Some(upstream) => upstream.call_remote(command, caller),
             None => self.discover_and_call(broker.to_owned(), command, caller).boxed(),
         })

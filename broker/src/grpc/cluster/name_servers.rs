@@ -18,7 +18,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::{NoRequests, RemotingClient};
 use runtime::of_process;
 
-use super::Cluster;
+use super::{Cluster, Upstream};
 use crate::config::LiveConfig;
 
 /// How long a name server may take.
@@ -139,7 +139,9 @@ impl Cluster {
 
     /// Learns the broker names of this endpoint's cluster. Waits only for the first list, or while no broker is known.
     pub(super) async fn list_brokers(self: &Arc<Self>) {
-        let (now, is_empty) = (self.runtime.now(), self.local.is_empty() && self.remote.read().is_empty());
+        let is_unknown = |local: &Arc<Upstream>| local.replica().is_none() && local.needs_lookup();
+        let is_empty = self.local.iter().all(is_unknown) && self.remote.read().is_empty();
+        let now = self.runtime.now();
         let is_first = {
             let mut listed_at = self.listed_at.lock();
             if !is_empty && listed_at.is_some_and(|at| now < at + LIST_FRESH) {

@@ -86,7 +86,7 @@ impl Upstream {
 
     /// Its broker in this process, whose tables are at hand.
     pub(in crate::grpc) fn replica(&self) -> Option<&LocalBroker> {
-        self.replicas.iter().find(|replica| replica.is_running())
+        self.replicas.iter().find(|replica| replica.is_usable())
     }
 
     /// The broker in this process that gets its requests; `None` if they go over the link. A slave's requests go to its master. A
@@ -102,9 +102,10 @@ impl Upstream {
         (!is_passed_over).then_some(replica)
     }
 
-    /// Whether it is a slave in this process whose master has not been looked up yet.
-    pub(super) fn is_unlisted_slave(&self) -> bool {
-        self.replicas.first().is_some_and(|replica| replica.is_slave) && self.addresses.lock().is_empty()
+    /// Whether its broker in this process needs one in another, which has not been looked up yet.
+    pub(super) fn needs_lookup(&self) -> bool {
+        self.replicas.first().is_some_and(|replica| replica.is_slave || !replica.is_usable())
+            && self.addresses.lock().is_empty()
     }
 
     /// Whether a request can be expected to be served without waiting for a connection or an election.

@@ -15,6 +15,7 @@ use protocol::{RemotingCommand, RequestCode};
 use remoting::RemotingClient;
 use tokio::time::Instant;
 
+use super::cluster::{NAMESRV, name_server};
 use super::support::{Caller, GROUP, World, bodies, code, message, pass};
 
 /// A topic that every broker has.
@@ -221,4 +222,41 @@ async fn no_call_reaches_a_system_topic() {
         assert_eq!(codes, [Code::IllegalTopic; 11], "{name}");
     }
     broker.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_without_the_tables_forwards_and_shows_the_administrator_only_its_status() {
+    let world = World::new();
+    let _names = name_server(&world);
+    let replica = async |number: u8, peers: &str| {
+        let id = format!("n{number}");
+        let own = [
+            ("enableDLegerCommitLog", "true"),
+            ("dLegerGroup", "broker-a"),
+            ("dLegerPeers", peers),
+            ("dLegerSelfId", &id),
+            NAMESRV,
+        ];
+        world.start(number, &[&KEYS[..], &own].concat()).await
+    };
+    let _member = replica(1, "n1-10.0.0.1:40911").await;
+    pass(5).await;
+    let _outside = replica(2, "n1-10.0.0.1:40911;n2-10.0.0.2:40911").await;
+    let connection = world.client(2, "stranger").await;
+    let admin = signed(&connection, "c", "admin", "secret-1");
+    assert_eq!(send(&admin, "forwarded").await, Code::Ok);
+    assert_eq!(bodies(&admin.receive(TOPIC, 10_000).await), ["forwarded"]);
+    assert_eq!(send(&signed(&connection, "d", "admin", "wrong"), "x").await, Code::Unauthorized);
+
+    let is_served = async |password: &str, code| {
+        let keys = format!(r#"{{"accessKey":"admin","secretKey":"{password}"}}"#);
+        let credentials = Some(Credentials::from(&SessionCredentials::from_json(keys.as_bytes()).unwrap()));
+        let config = remoting::ClientConfig { credentials, ..Default::default() };
+        let tool = RemotingClient::new(config, world.host(20), Arc::new(remoting::NoRequests));
+        let request = RemotingCommand::request(code);
+        tool.call("10.0.0.2:10911", request, Duration::from_secs(3)).await.unwrap().code == 0
+    };
+    assert!(is_served("secret-1", RequestCode::RaftStatus).await);
+    assert!(!is_served("wrong", RequestCode::RaftStatus).await);
+    assert!(!is_served("secret-1", RequestCode::RaftTrustReplica).await);
 }
