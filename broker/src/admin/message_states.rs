@@ -72,7 +72,7 @@ fn of_group(parts: &BrokerParts, queue: (&str, &str, u32), offset: u64) -> Resul
         "subscription": subscription,
         "is_broadcasting": last.is_some_and(|(settings, _)| settings.message_model == MessageModel::Broadcasting),
         "reads_retry_topic": last_of_retries.map(|(_, subscription)| subscription.is_some()),
-        "is_orderly": parts.locks.is_group_live(group, now_ms - parts.advance.ms()),
+        "is_orderly": parts.locks.is_group_live(group, parts.of_locks.unix_ms()),
         "redelivered_ms": parts.pop.redeliveries.last_ms(queue, offset),
         "pop": pop,
     }))

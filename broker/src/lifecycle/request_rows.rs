@@ -119,6 +119,7 @@ fn send_requests(parts: &BrokerParts) -> Arc<SendRequests> {
         repeated: Arc::clone(&parts.repeated_sends.sends),
         window: Arc::clone(&parts.transactions.window),
         transactions: Arc::clone(&parts.transaction_table) as _,
+        of_locks: parts.of_locks.clone(),
         next_queue: AtomicU32::new(0),
     };
     Arc::new(SendRequests {

@@ -15,6 +15,7 @@ use protocol::message::{
     BatchMessage, MessageFields, MessageView, batch_messages, batch_with_text, encode_record,
 };
 use protocol::{perm, properties, sys_flag, topic};
+use runtime::Runtime;
 use smallvec::SmallVec;
 use store::{Admission, ConsumeQueue, PutResult};
 
@@ -47,6 +48,8 @@ pub(crate) struct Sender {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) groups: Arc<GroupTable>,
     pub(crate) locks: Arc<OrderLocks>,
+    /// The clock by which `locks` expire.
+    pub(crate) of_locks: Runtime,
     pub(crate) stats: Arc<Stats>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) repeated: Arc<RepeatedSends>,

@@ -111,8 +111,7 @@ impl Sender {
         let retries_max = message.retries_max.unwrap_or(known.config.retry_max_times);
         let retried = message.header.reconsume_times.unwrap_or(0);
         // An orderly consumer has already retried locally: what it sends back is dead.
-        let machine_ms = || self.writer.runtime.unix_ms() - self.writer.advance.ms();
-        let is_orderly = || self.locks.is_group_live(group, machine_ms());
+        let is_orderly = || self.locks.is_group_live(group, self.of_locks.unix_ms());
         if retried > retries_max || (message.header.reconsume_times.is_some() && is_orderly()) {
             self.stats.by_name.add(StatName::DlqPutNums, &format!("{}@{group}", topic.name()), 1);
             return Ok(Destination::DeadLetters(topic::dlq_topic(group)));

@@ -319,7 +319,7 @@ impl<'a> Reading<'a> {
             broker: (*parts.identity.broker).into(),
             queue: signed_id(queue),
         };
-        let owner = parts.locks.owner(self.group, &lock, now_ms - parts.advance.ms());
+        let owner = parts.locks.owner(self.group, &lock, parts.of_locks.unix_ms());
         QueueLag {
             queue,
             offset,
