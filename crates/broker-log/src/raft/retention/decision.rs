@@ -85,13 +85,17 @@ impl Reports {
         positions.get(self.voters / 2).copied().unwrap_or(0)
     }
 
+    /// Whether a voter is about to stop appending.
+    fn is_any_full(&self) -> bool {
+        self.of_voters.iter().any(|report| report.is_short && report.is_full)
+    }
+
     /// The number of voters that have long been silent towards all who answer. One broken link makes no voter absent.
     fn long_absent(&self) -> usize {
         if planted(Bug::AbsentVoterHasRoom) {
             return 0;
         }
-        let is_full = self.of_voters.iter().any(|report| report.is_short && report.is_full);
-        let max = if is_full { ABSENCE_MAX_WHEN_FULL } else { ABSENCE_MAX };
+        let max = if self.is_any_full() { ABSENCE_MAX_WHEN_FULL } else { ABSENCE_MAX };
         let views = || self.of_voters.iter().chain([&self.own]).filter_map(|report| report.absences.as_ref());
         let is_absent = |node: &&u64| views().all(|view| view.get(node).is_some_and(|length| *length >= max));
         self.own.absences.iter().flat_map(BTreeMap::keys).filter(is_absent).count()
@@ -103,7 +107,14 @@ impl Reports {
         let mut needs: Vec<u64> = self.of_voters.iter().map(need).collect();
         needs.resize(self.voters.saturating_sub(self.long_absent()).max(needs.len()), 0);
         needs.sort_unstable();
-        if self.are_of_majority() { needs[self.voters / 2] } else { 0 }
+        // Half of the voters, such as one of two, decide only when the group would stop otherwise.
+        let satisfied = if self.is_any_full() { self.voters / 2 + 1 } else { self.voters.div_ceil(2) };
+        if self.are_of_majority() { needs[satisfied - 1] } else { 0 }
+    }
+
+    /// Whether too few voters have space, so that the group deletes early.
+    fn is_short(&self) -> bool {
+        self.need_of_majority(|report| report.is_short.into()) > 0
     }
 
     /// The latest start that a member knows of.
@@ -129,16 +140,13 @@ impl Reports {
 
     /// Whether this replica is short of space while the majority is not, so that nothing is deleted for it.
     pub(super) fn is_short_alone(&self) -> bool {
-        self.own.is_short
-            && self.are_of_majority()
-            && self.need_of_majority(|report| report.is_short.into()) == 0
+        self.own.is_short && self.are_of_majority() && !self.is_short()
     }
 
     /// The request to move the waiting messages before this position. The leader's own disk may be the largest.
     pub(super) fn held_back(&self, before: u64) -> HeldBack {
         let is_forced = self.of_voters.iter().any(|report| report.needed_before >= before);
-        let with_room = self.of_voters.iter().filter(|report| !report.is_short).count();
-        let is_short = with_room <= self.voters / 2;
+        let is_short = self.is_short();
         HeldBack { before, reach: if is_forced && is_short { u64::MAX } else { before }, is_short }
     }
 
@@ -226,6 +234,24 @@ mod tests {
         ] {
             assert_eq!(of_three(&reports).decided(false), decided, "{reports:?}");
         }
+    }
+
+    #[test]
+    fn a_short_absence_moves_and_dead_letters_no_retry() {
+        for (seconds, is_short) in [(1, false), (60, true)] {
+            let own = Report { absences: Some([(2, Duration::from_secs(seconds))].into()), ..HEALTHY };
+            assert_eq!(of_three(&[own, short(900)]).held_back(300).is_short, is_short);
+        }
+        assert!(of_three(&[short(900), short(900)]).held_back(300).is_short);
+    }
+
+    #[test]
+    fn one_of_two_voters_decides_only_when_its_disk_would_stop_the_group() {
+        let of_two = |reports: [Report; 2]| Reports { voters: 2, members: 2, ..of_three(&reports) };
+        assert_eq!(of_two([short(900), HEALTHY]).decided(false), 0);
+        assert!(of_two([short(900), HEALTHY]).is_short_alone());
+        assert_eq!(of_two([short(900), short(200)]).decided(false), 200);
+        assert_eq!(of_two([HEALTHY, Report { is_full: true, ..short(900) }]).decided(false), 900);
     }
 
     #[test]
