@@ -8,7 +8,7 @@ use broker::Broker;
 use disk::{Disk, MemDisk, Segments};
 use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, topic};
-use store::{HeldBack, MessageStore};
+use store::{HeldBack, KeyQuery, MessageStore};
 
 use crate::popping::{ANY, Ask, Popped, acknowledge, bodies, hide, pop, popped, request};
 use crate::simulated::World;
@@ -368,6 +368,32 @@ async fn a_disk_of_fifteen_segments_full_of_timers_that_are_all_due_delivers_the
     assert_eq!(broker.parts().store.max_offset("Later", 0), count);
     client.send("Later", 0, "x", "").await;
     world.kill(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_index_rebuild_that_meets_a_full_disk_continues_when_there_is_space() {
+    let (mut world, keys) =
+        (World::new(), [&KEYS[..], &[KEPT, ("cleanFileForciblyEnable", "false")]].concat());
+    let disk = MemDisk::with_clock(Arc::clone(world.runtime.clock()));
+    world.disk = Arc::new(disk.clone());
+    let broker = world.start(&keys).await;
+    let (client, properties) = (world.client(), format!("KEYS\u{1}{}\u{2}", numbers(1_000).join(" ")));
+    for _ in 0..30 {
+        client.send("TopicA", 0, "x", &properties).await;
+    }
+    stop(broker).await;
+    disk.remove_dir_all("/store/keyindex".as_ref()).expect("there was an index");
+    disk.remove("/store/reserve".as_ref()).expect("there was a reserve");
+    disk.set_capacity(Some(disk.space("/".as_ref()).expect("measured").used + 100_000));
+    let broker = world.start(&keys).await;
+    let query = KeyQuery { topic: "TopicA", key: "007", count_max: 64, begin: 0, end: i64::MAX };
+    let found = || broker.parts().store.query(&query).expect("a result").messages.len();
+    pass(5).await;
+    assert!(found() < 30);
+    disk.set_capacity(None);
+    pass(5).await;
+    assert_eq!(found(), 30);
+    stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]

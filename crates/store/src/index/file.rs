@@ -101,7 +101,9 @@ impl IndexFile {
         {
             footer.extend_from_slice(&number.to_le_bytes());
         }
-        let crc = write_whole(&**disk, &path, entries, footer)?;
+        // A part of the file would keep the last space of a full disk.
+        let crc = write_whole(&**disk, &path, entries, footer)
+            .inspect_err(|_| drop(disk.remove(&path.with_extension("tmp"))))?;
         let count = entries.len() as u64;
         let filter = RwLock::default();
         Ok(Self { disk: disk.clone(), path, count, physical_first, physical_last, times, crc, filter })

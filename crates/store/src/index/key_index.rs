@@ -121,7 +121,7 @@ impl KeyIndex {
 
     /// Adds the entries of messages that lie before all those of the index in memory, as a sealed file of their own.
     pub(crate) fn add_sealed(&self, entries: &mut [Entry], times: TimeSpan) -> Result<(), StoreError> {
-        let Some(first) = entries.first().map(|entry| entry.physical_offset) else { return Ok(()) };
+        let Some(first) = entries.iter().map(|entry| entry.physical_offset).min() else { return Ok(()) };
         entries.sort_unstable();
         let file = IndexFile::seal(&self.disk, self.sealed_path(first), entries, times)?;
         self.parts.write().insert(file);

@@ -17,8 +17,8 @@ use crate::state::StoreState;
 /// How much of the log is read at once, and how long the disk is left to other work then: at most 400 MiB a second.
 const STEP_BYTES: u64 = 8 << 20;
 const REST: Duration = Duration::from_millis(20);
-/// The pause while another replica repairs the log.
-const REPAIR_REST: Duration = Duration::from_millis(500);
+/// The pause while another replica repairs the log, or the disk is full.
+const BLOCKED_REST: Duration = Duration::from_secs(1);
 
 /// The work.
 pub(crate) struct IndexRebuild {
@@ -45,10 +45,36 @@ impl IndexRebuild {
         Ok(Self { state: state.clone(), position, end, entries: Vec::new(), times: None })
     }
 
-    /// Reads the next part of the log; false when all of it is in the index. After `RepairPending` it can be called again.
+    /// Whether the work can continue later after this error.
+    pub(crate) fn outlasts(error: &StoreError) -> bool {
+        matches!(error, StoreError::RepairPending { .. }) || error.is_full()
+    }
+
+    /// Indexes the next part of the log; false when all of it is in the index.
     pub(crate) fn advance(&mut self) -> Result<bool, StoreError> {
-        let Some(index) = &self.state.index else { return Ok(false) };
-        let is_work = self.position < self.end;
+        let state = Arc::clone(&self.state);
+        let Some(index) = &state.index else { return Ok(false) };
+        let is_work = self.position < self.end || !self.entries.is_empty();
+        // Entries that a full disk has refused come first, so that they do not pile up.
+        if self.position < self.end && self.entries.len() < index.run_max() {
+            self.read()?;
+        }
+        let is_done = self.position >= self.end;
+        if is_done || self.entries.len() >= index.run_max() {
+            index.add_sealed(&mut self.entries, self.times.unwrap_or(TimeSpan::ALWAYS))?;
+            self.entries.clear();
+            self.times = None;
+        }
+        if is_done {
+            state.is_index_complete.store(true, Ordering::Release);
+            if is_work {
+                tracing::info!(to = self.position, "index rebuilt");
+            }
+        }
+        Ok(!is_done)
+    }
+
+    fn read(&mut self) -> Result<(), StoreError> {
         // Retention may have removed files meanwhile.
         self.position = self.position.max(self.state.segments.start());
         let limit = self.end.min(self.position.saturating_add(STEP_BYTES));
@@ -67,19 +93,7 @@ impl IndexRebuild {
         walked?;
         // Where nothing sound follows, the walk stops before the limit.
         self.position = if reader.position() < limit { self.end } else { reader.position() };
-        let is_done = self.position >= self.end;
-        if is_done || self.entries.len() >= index.run_max() {
-            let times = self.times.take().unwrap_or(TimeSpan::ALWAYS);
-            index.add_sealed(&mut self.entries, times)?;
-            self.entries.clear();
-        }
-        if is_done {
-            self.state.is_index_complete.store(true, Ordering::Release);
-            if is_work {
-                tracing::info!(to = self.position, "index rebuilt");
-            }
-        }
-        Ok(!is_done)
+        Ok(())
     }
 }
 
@@ -99,7 +113,7 @@ impl Work for IndexRebuild {
         match self.advance() {
             Ok(true) => Next::At(self.state.now() + REST),
             Ok(false) => Next::Done,
-            Err(StoreError::RepairPending { .. }) => Next::At(self.state.now() + REPAIR_REST),
+            Err(error) if Self::outlasts(&error) => Next::At(self.state.now() + BLOCKED_REST),
             // The next start begins again.
             Err(error) => {
                 tracing::error!(%error, "failed to rebuild the index; it stays incomplete");

@@ -174,8 +174,8 @@ impl MessageStore {
             match work.advance() {
                 Ok(true) => {}
                 Ok(false) => rebuild = None,
-                // The log is repaired once it runs.
-                Err(StoreError::RepairPending { .. }) => break,
+                // The log is repaired, and retention frees space, once the store runs.
+                Err(error) if IndexRebuild::outlasts(&error) => break,
                 Err(error) => return Err(error),
             }
         }
