@@ -130,7 +130,7 @@ impl Popper {
         };
         let at = unsigned(offset);
         let is_kept =
-            offset >= 0 && at < kept.end && (at >= kept.start || at >= self.first_copied(topic, queue)?);
+            offset >= 0 && at < kept.end && (at >= kept.start || at >= self.first_copied(topic, queue));
         if is_kept { Ok(()) } else { Err(BrokerError::PopOffsetUnknown { offset }) }
     }
 

@@ -2,12 +2,14 @@
 //!
 //! The body of a copy is the whole record of its original, so a redelivery has the same offset, id and receipt. The index is derived
 //! from the queue of the copies alone, and catches up with it whenever it is used.
+//!
+//! Always true: a copy that cannot be read now may be that of any deleted message. It holds up only those that have no other copy.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use protocol::message::MessageView;
 use protocol::topic::POP_COPIES;
 use store::{QueuePositions, StoreError};
@@ -23,6 +25,8 @@ pub(super) struct Copies(Mutex<Index>);
 struct Index {
     /// The offsets of the copies that it covers.
     covered: Range<u64>,
+    /// Those among them that could not be read.
+    unread: BTreeSet<u64>,
     queues: HashMap<(Box<str>, u32), CopyOffsets>,
 }
 
@@ -34,13 +38,26 @@ impl Copies {
         topic: &str,
         queue: u32,
         look: impl FnOnce(&CopyOffsets) -> Option<T>,
-    ) -> Result<Option<T>, StoreError> {
-        if queues.offsets(POP_COPIES, 0).is_empty() {
-            return Ok(None);
+    ) -> Option<T> {
+        self.current(queues)?.queues.get(&(topic.into(), queue)).and_then(look)
+    }
+
+    /// The offset of a queue's first message that may have a copy; `u64::MAX` without any.
+    pub(super) fn first_copied(&self, queues: &dyn QueuePositions, topic: &str, queue: u32) -> u64 {
+        match self.current(queues) {
+            Some(index) if !index.unread.is_empty() => 0,
+            index => index
+                .and_then(|index| index.queues.get(&(topic.into(), queue))?.keys().next().copied())
+                .unwrap_or(u64::MAX),
         }
-        let mut index = self.0.lock();
-        index.catch_up(queues)?;
-        Ok(index.queues.get(&(topic.into(), queue)).and_then(look))
+    }
+
+    /// Reads the unread copies again. Returns the first one that still fails, and its error.
+    pub(super) fn first_unreadable(&self, queues: &dyn QueuePositions) -> Option<(u64, StoreError)> {
+        let mut index = self.current(queues)?;
+        let unread = std::mem::take(&mut index.unread);
+        let failed = unread.into_iter().filter_map(|copy| Some((copy, index.add(queues, copy).err()?)));
+        failed.min_by_key(|(copy, _)| *copy)
     }
 
     /// The record of a message, from its copy.
@@ -51,13 +68,26 @@ impl Copies {
         queue: u32,
         offset: u64,
     ) -> Result<Option<Bytes>, StoreError> {
-        let copy = self.look(queues, topic, queue, |copies| copies.get(&offset).copied())?;
-        copy.map_or(Ok(None), |copy| original_in(queues, copy))
+        let unreadable = self.first_unreadable(queues);
+        match self.look(queues, topic, queue, |copies| copies.get(&offset).copied()) {
+            Some(copy) => original_in(queues, copy),
+            None => unreadable.map_or(Ok(None), |(_, error)| Err(error)),
+        }
+    }
+
+    /// The index when it has caught up; `None` if the log has no copy.
+    fn current(&self, queues: &dyn QueuePositions) -> Option<MutexGuard<'_, Index>> {
+        if queues.offsets(POP_COPIES, 0).is_empty() {
+            return None;
+        }
+        let mut index = self.0.lock();
+        index.catch_up(queues);
+        Some(index)
     }
 }
 
 impl Index {
-    fn catch_up(&mut self, queues: &dyn QueuePositions) -> Result<(), StoreError> {
+    fn catch_up(&mut self, queues: &dyn QueuePositions) {
         let Range { start, end } = queues.offsets(POP_COPIES, 0);
         if start < self.covered.start || end < self.covered.end {
             // The queue was rebuilt.
@@ -66,19 +96,24 @@ impl Index {
         if start > self.covered.start {
             self.queues.values_mut().for_each(|copies| copies.retain(|_, copy| *copy >= start));
             self.queues.retain(|_, copies| !copies.is_empty());
+            self.unread.retain(|copy| *copy >= start);
             self.covered = start..self.covered.end.max(start);
         }
         for copy in self.covered.end..end {
-            if let Some(record) = original_in(queues, copy)?
-                && let Ok(original) = MessageView::parse(&record)
-                && let Ok(queue) = u32::try_from(original.queue_id)
-            {
-                self.queues
-                    .entry((original.topic.into(), queue))
-                    .or_default()
-                    .insert(original.queue_offset, copy);
-            }
-            self.covered.end = copy + 1;
+            // A read of the message reports the error.
+            drop(self.add(queues, copy));
+        }
+        self.covered.end = end;
+    }
+
+    fn add(&mut self, queues: &dyn QueuePositions, copy: u64) -> Result<(), StoreError> {
+        if let Some(record) = original_in(queues, copy).inspect_err(|_| _ = self.unread.insert(copy))?
+            && let Ok(original) = MessageView::parse(&record)
+            && let Ok(queue) = u32::try_from(original.queue_id)
+        {
+            let copies = self.queues.entry((original.topic.into(), queue)).or_default();
+            let newest = copies.entry(original.queue_offset).or_default();
+            *newest = copy.max(*newest);
         }
         Ok(())
     }
@@ -87,4 +122,57 @@ impl Index {
 fn original_in(queues: &dyn QueuePositions, copy: u64) -> Result<Option<Bytes>, StoreError> {
     let record = queues.message(POP_COPIES, 0, copy)?;
     Ok(record.and_then(|record| Some(record.slice_ref(MessageView::parse(&record).ok()?.body))))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use protocol::message::{MessageFields, encode_record, patch_place};
+
+    use super::*;
+
+    /// The copies of the messages 10 to 12 of `TopicA`.
+    struct Log {
+        damaged: Option<u64>,
+    }
+
+    fn record(topic: &str, offset: u64, body: &[u8]) -> Bytes {
+        let (mut record, host) = (BytesMut::new(), ([10, 0, 0, 1], 1).into());
+        encode_record(&MessageFields::new(topic, 0, body, host, host), &mut record).unwrap();
+        patch_place(&mut record, 0, offset);
+        record.freeze()
+    }
+
+    impl QueuePositions for Log {
+        fn needed_from(&self, _: &str, _: u32, offset: u64) -> u64 {
+            offset
+        }
+
+        fn offsets(&self, _: &str, _: u32) -> Range<u64> {
+            0..3
+        }
+
+        fn message(&self, _: &str, _: u32, offset: u64) -> Result<Option<Bytes>, StoreError> {
+            if self.damaged == Some(offset) {
+                return Err(StoreError::RepairPending { position: offset });
+            }
+            Ok(Some(record(POP_COPIES, offset, &record("TopicA", 10 + offset, b"x"))))
+        }
+
+        fn segment_start(&self, position: u64) -> u64 {
+            position
+        }
+    }
+
+    #[test]
+    fn an_unreadable_copy_holds_up_no_other_and_its_message_is_kept_until_the_repair() {
+        let (copies, damaged, repaired) =
+            (Copies::default(), Log { damaged: Some(0) }, Log { damaged: None });
+        let read = |log: &Log, offset| copies.read(log, "TopicA", 0, offset);
+        assert_eq!(read(&damaged, 12).unwrap(), Some(record("TopicA", 12, b"x")));
+        assert!(read(&damaged, 10).is_err());
+        assert!(copies.first_copied(&damaged, "TopicA", 0) <= 10);
+        assert_eq!(read(&repaired, 10).unwrap(), Some(record("TopicA", 10, b"x")));
+        assert_eq!((read(&repaired, 9).unwrap(), copies.first_copied(&repaired, "TopicA", 0)), (None, 10));
+    }
 }

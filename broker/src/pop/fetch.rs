@@ -79,7 +79,7 @@ impl Popper {
             };
             let store = &self.parts.store;
             let (min, end) = (store.min_offset(pop.topic.name(), id), store.max_offset(pop.topic.name(), id));
-            let kept_from = min.min(found.unless_remote(self.first_copied(pop.topic.name(), id))?);
+            let kept_from = min.min(self.first_copied(pop.topic.name(), id));
             let asked = QueueFetch {
                 pop,
                 queue: &queue,
@@ -100,12 +100,9 @@ impl Popper {
         Ok(found)
     }
 
-    /// The offset of a queue's first message that has a copy; `u64::MAX` without any.
-    pub(super) fn first_copied(&self, topic: &str, queue: u32) -> Result<u64, BrokerError> {
-        let queues = self.parts.store.queue_positions();
-        let first =
-            self.parts.table.copies.look(queues, topic, queue, |copies| copies.keys().next().copied())?;
-        Ok(first.unwrap_or(u64::MAX))
+    /// The offset of a queue's first message that may have a copy; `u64::MAX` without any.
+    pub(super) fn first_copied(&self, topic: &str, queue: u32) -> u64 {
+        self.parts.table.copies.first_copied(self.parts.store.queue_positions(), topic, queue)
     }
 
     /// Takes messages for an ordinary group: redeliveries, and new ones.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use progress::{Consumption, Delivery, Persisted, QueueName};
 use protocol::topic::POP_COPIES;
-use store::{QueuePositions, StoreError};
+use store::QueuePositions;
 
 use super::table::PopTable;
 use crate::request::unsigned;
@@ -45,7 +45,7 @@ impl PopTable {
     /// The position of the first message that waits for a redelivery; 0 if the log cannot be read now.
     pub(super) fn waiting_from(&self, queues: &dyn QueuePositions, now_ms: i64) -> u64 {
         let firsts = self.retries_before(queues, u64::MAX, 1, now_ms);
-        firsts.map_or(0, |firsts| firsts.iter().map(|retry| retry.position).min().unwrap_or(u64::MAX))
+        firsts.iter().map(|retry| retry.position).min().unwrap_or(u64::MAX)
     }
 
     /// The retries before a position of the log: of each queue the first `count_max` that have moved, and as many that have not.
@@ -55,18 +55,20 @@ impl PopTable {
         before: u64,
         count_max: usize,
         now_ms: i64,
-    ) -> Result<Vec<Retry>, StoreError> {
+    ) -> Vec<Retry> {
+        let unreadable = self.copies.first_unreadable(queues).map(|(copy, _)| copy);
         let mut retries = Vec::new();
         for (name, OpenQueue { is_ordered, mut open, next }) in self.open_queues(now_ms) {
             let (min, name) = (queues.offsets(&name.topic, name.queue).start, Arc::new(name));
             let of_original = |offset| queues.needed_from(&name.topic, name.queue, offset);
             let of_copy = |copy| queues.needed_from(POP_COPIES, 0, copy);
-            let copies = self.copies.look(queues, &name.topic, name.queue, |copies| Some(copies.clone()))?;
+            let copies = self.copies.look(queues, &name.topic, name.queue, |copies| Some(copies.clone()));
             let (copies, mut moved) = (copies.unwrap_or_default(), BTreeMap::new());
             open.retain(|&(offset, last)| {
                 // A copy that precedes its original belongs to a deleted topic of the same name.
                 let copy =
                     copies.get(&offset).filter(|copy| offset < min || of_copy(**copy) > of_original(offset));
+                let copy = copy.or_else(|| unreadable.as_ref().filter(|_| offset < min));
                 moved.extend(copy.map(|copy| (*copy, (offset, last))));
                 copy.is_none() && offset >= min
             });
@@ -91,7 +93,7 @@ impl PopTable {
             retries
                 .extend(moved.into_iter().map_while(|(copy, open)| retry(open, Some(copy))).take(count_max));
         }
-        Ok(retries)
+        retries
     }
 
     /// The queues with waiting messages. The leader's own state counts, which the log gets a second later.

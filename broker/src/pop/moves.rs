@@ -41,7 +41,7 @@ impl PopFeature {
         found: &mut dyn FnMut(u64, u32),
     ) -> Result<(), StoreError> {
         let retries =
-            self.table.retries_before(store.queue_positions(), before, usize::MAX, self.runtime.unix_ms())?;
+            self.table.retries_before(store.queue_positions(), before, usize::MAX, self.runtime.unix_ms());
         let mut seen = BTreeSet::new();
         for Retry { name, offset, copy, position, .. } in retries {
             let (topic, id) = if copy.is_some() { (POP_COPIES, 0) } else { (&*name.topic, name.queue) };
@@ -68,7 +68,7 @@ impl PopFeature {
         let (there, now_ms) = (Arc::clone(&popper), self.runtime.unix_ms());
         let find = move || {
             let PopperParts { table, store, .. } = &there.parts;
-            let retries = table.retries_before(store.queue_positions(), before, usize::MAX, now_ms)?;
+            let retries = table.retries_before(store.queue_positions(), before, usize::MAX, now_ms);
             there.pause_queues(&retries, needed).map(|()| retries)
         };
         let (mut moving, mut dead) = (BTreeMap::new(), BTreeMap::<_, Vec<Retry>>::new());
