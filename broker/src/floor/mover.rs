@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use daemon::Tasks;
 use disk::{Bug, planted};
-use store::{Admission, HeldBack};
+use store::HeldBack;
 use tokio::time::sleep;
 
 use super::hook::Floor;
@@ -92,8 +92,10 @@ impl Mover {
                 self.is_reported = false;
                 continue;
             };
-            self.let_deliveries_in();
-            if !std::mem::replace(&mut self.is_reported, true) {
+            // At the first time, retention may be about to delete what the last move has cleared.
+            if std::mem::replace(&mut self.is_reported, true) {
+                self.let_deliveries_in();
+            } else {
                 tracing::warn!(
                     before = held.before,
                     "waiting messages keep retention from deleting the oldest segments: {reason}. Sends are refused if the disk \
@@ -105,24 +107,20 @@ impl Mover {
     }
 
     /// When the disk takes no delivery and no move helps, only deliveries can make one worthwhile. They get half a segment at a time.
-    fn let_deliveries_in(&mut self) {
+    fn let_deliveries_in(&self) {
         let MessageWriter { store, last_room, .. } = &*self.parts.writer;
-        let delivers_until = &last_room.delivers_until;
-        let (end, until) = (store.commit_log_max(), delivers_until.load(Relaxed));
-        if self.stuck_at.is_none() || end < until {
-            return;
+        let end = store.commit_log_max();
+        if self.stuck_at.is_some() && end >= last_room.delivers_until.load(Relaxed) {
+            last_room.delivers_until.store(end + store.segment_bytes() / 2, Relaxed);
         }
-        if until > 0 {
-            self.stuck_at = Some(end);
-        }
-        delivers_until.store(end + store.segment_bytes() / 2, Relaxed);
     }
 
     async fn clear(&mut self, held: HeldBack) -> Result<(), Stays> {
         let MoverParts { writer, delays, timers, transactions, pop, .. } = &*self.parts;
         let store = &writer.store;
-        let is_stuck = !store.admits(Admission::Delivery) || store.is_running_out();
-        self.stuck_at = is_stuck.then(|| self.stuck_at.unwrap_or_else(|| store.commit_log_max()));
+        let since = self.stuck_at.unwrap_or_else(|| store.commit_log_max());
+        let delivered_at = writer.last_room.delivered_at.load(Relaxed);
+        self.stuck_at = (!store.has_room_for_deliveries()).then_some(since.max(delivered_at));
         let snapshot = timers.snapshot().await.map_err(BrokerError::from)?.map(|(_, snapshot)| snapshot);
         let (parts, stuck_at) = (Arc::clone(&self.parts), self.stuck_at);
         let choose = move || parts.choose(held, snapshot, stuck_at);
@@ -182,7 +180,11 @@ impl MoverParts {
             return Err(Stays::Popped);
         }
         let wanted = (before - start).max((reach - start) / PART_OF_REACH).min(reach - start) / segment_bytes;
-        let figures = store.figures().map_err(BrokerError::from)?;
+        let available = store.figures().map_err(BrokerError::from)?.disk_available;
+        // The delivery of a moved level frees nothing at the start of the log. More than a segment must be left after it.
+        let margin =
+            if self.delays.waiting_from(queues) < start + segment_bytes { segment_bytes / 8 } else { 0 };
+        let room = (available - available % segment_bytes + store.unwritten_bytes()).saturating_sub(margin);
         let timers = WaitingTimers::of(snapshot);
         let plan_until = |until: u64, with_popped: bool| {
             let mut waiting = vec![0; ((until - start) / segment_bytes) as usize];
@@ -202,7 +204,7 @@ impl MoverParts {
                 waiting: &waiting,
                 segment_bytes,
                 wanted: wanted as usize,
-                room: figures.disk_available + store.unwritten_bytes(),
+                room,
                 is_stuck: stuck_at.is_some_and(|end| start < end),
             }))
         };

@@ -1,7 +1,7 @@
 //! How many segments are cleared of waiting messages: a pure decision.
 //!
 //! Always true: moves end. A move frees at least as much as it writes, so the part of the log that retention wants shrinks until
-//! it is mostly waiting messages.
+//! it is mostly waiting messages. A disk that is stuck gets one pass over the log for any gain.
 
 /// The basis of the decision.
 #[derive(Debug, Clone, Copy)]
@@ -11,9 +11,9 @@ pub(super) struct Survey<'a> {
     pub(super) segment_bytes: u64,
     /// The most segments to clear now.
     pub(super) wanted: usize,
-    /// The bytes that the disk can still take.
+    /// The bytes that the log can still take.
     pub(super) room: u64,
-    /// The disk is too full even for deliveries, so no wait can end unless a move frees a segment.
+    /// The disk is too full even for deliveries, so no wait can end unless a move frees space.
     pub(super) is_stuck: bool,
 }
 
@@ -38,9 +38,8 @@ pub(super) fn plan(survey: Survey<'_>) -> Plan {
         })
     };
     let gain = |(segments, written): (usize, u64)| {
-        let freed = (segments as u64 * segment_bytes).saturating_sub(written);
-        let needed = if is_stuck { written.min(segment_bytes) } else { written };
-        Some((freed.checked_sub(needed)?, segments))
+        let cost = if is_stuck { written } else { 2 * written };
+        Some(((segments as u64 * segment_bytes).checked_sub(cost)?, segments))
     };
     // Each cleared segment makes room for the copies of the next one.
     let is_possible = |(segments, written): &(usize, u64)| {
@@ -88,8 +87,9 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_takes_no_delivery_is_cleared_for_a_single_segment() {
-        assert_eq!(plan(Survey { is_stuck: true, ..survey(&[75, 75, 75]) }), Plan::NotWorthIt);
+    fn a_disk_that_takes_no_delivery_is_cleared_unless_that_loses_space() {
+        assert_eq!(plan(Survey { is_stuck: true, ..survey(&[150, 75]) }), Plan::NotWorthIt);
+        assert_eq!(plan(Survey { is_stuck: true, ..survey(&[99]) }), Plan::Clear(1));
         assert_eq!(plan(Survey { is_stuck: true, ..survey(&[75, 75, 75, 75]) }), Plan::Clear(4));
     }
 }

@@ -11,7 +11,7 @@ use store::{Admission, MessageStore};
 
 use crate::config::LiveConfig;
 
-/// Sends leave so many segments free, unless the disk is so small that `diskSpaceWarningLevelRatio` leaves less.
+/// With fewer free segments, `diskSpaceWarningLevelRatio` holds between two checks too.
 const SEGMENTS_KEPT: u64 = 4;
 /// The disk is measured each time that the log has grown by this fraction (1/8) of a segment.
 const PART_OF_SEGMENT: u64 = 8;
@@ -24,45 +24,57 @@ pub(crate) struct LastRoom {
     measured_until: AtomicU64,
     /// Until the log ends here, deliveries may use the space that is kept for moves: no move could free any.
     pub(crate) delivers_until: AtomicU64,
+    /// The end of the log when a delivery last got in on a nearly full disk.
+    pub(crate) delivered_at: AtomicU64,
 }
 
 impl LastRoom {
     pub(crate) fn new(config: Arc<LiveConfig>) -> Self {
-        Self { config, measured_until: AtomicU64::new(0), delivers_until: AtomicU64::new(0) }
+        Self {
+            config,
+            measured_until: AtomicU64::new(0),
+            delivers_until: AtomicU64::new(0),
+            delivered_at: AtomicU64::new(0),
+        }
     }
 
     /// The admission with which an append goes to the log; `None` if it is refused.
     pub(super) fn admit(&self, store: &MessageStore, admission: Admission) -> Option<Admission> {
         let end = store.commit_log_max();
-        let warning = || f64::from(self.config.get().store.disk_warning);
+        let is_full = store.is_disk_full();
+        if admission == Admission::Move || (!is_full && end < self.measured_until.load(Relaxed)) {
+            return Some(admission);
+        }
+        if !is_full && !self.is_needed(store) {
+            self.measured_until.store(end + store.segment_bytes() / PART_OF_SEGMENT, Relaxed);
+            return Some(admission);
+        }
         match admission {
-            Admission::Delivery if end < self.delivers_until.load(Relaxed) => Some(Admission::Move),
-            // The log refuses appends itself once the store has found the disk full.
-            _ if end < self.measured_until.load(Relaxed) || store.is_disk_full() => Some(admission),
-            Admission::Move => Some(admission),
-            Admission::Send | Admission::Delivery if !is_above(store, warning()) => {
-                self.measured_until.store(end + store.segment_bytes() / PART_OF_SEGMENT, Relaxed);
-                Some(admission)
+            Admission::Delivery
+                if end < self.delivers_until.load(Relaxed) || store.has_room_for_deliveries() =>
+            {
+                self.delivered_at.store(end, Relaxed);
+                Some(Admission::Move)
             }
-            Admission::Delivery if !is_above(store, warning().midpoint(100.0)) => Some(admission),
-            Admission::Send | Admission::Delivery => {
+            // The log refuses appends itself once the store has found the disk full.
+            _ if is_full => Some(admission),
+            _ => {
                 store.count_refused();
                 None
             }
         }
     }
-}
 
-/// Whether the disk is fuller than this percentage or takes no further segment, and waiting messages may need what is left.
-fn is_above(store: &MessageStore, percent: f64) -> bool {
-    let may_wait =
-        [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF].iter().any(|name| store.has_topic(name));
-    if store.is_running_out() {
-        return may_wait || store.held_back().is_some();
+    /// Whether waiting messages may need all that is left.
+    fn is_needed(&self, store: &MessageStore) -> bool {
+        let may_wait =
+            [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF].iter().any(|name| store.has_topic(name));
+        let is_above = || {
+            store.figures().is_ok_and(|figures| {
+                figures.commit_log_disk_ratio * 100.0 > f64::from(self.config.get().store.disk_warning)
+                    && figures.disk_available < SEGMENTS_KEPT * store.segment_bytes()
+            })
+        };
+        (may_wait || store.held_back().is_some()) && (!store.leaves_room(Admission::Send) || is_above())
     }
-    may_wait
-        && store.figures().is_ok_and(|figures| {
-            figures.commit_log_disk_ratio * 100.0 > percent
-                && figures.disk_available < SEGMENTS_KEPT * store.segment_bytes()
-        })
 }

@@ -141,11 +141,10 @@ impl MessageWriter {
         }
     }
 
-    /// The most bytes of due messages in one batch. A batch frees space only when all of it is stored, so it is small while the
-    /// disk is full or retention is held back: it must not take the space that moves need.
+    /// The most bytes of due messages in one batch. A batch frees space only when all of it is stored, so it must not take the
+    /// space that moves need.
     pub(crate) fn batch_bytes_max(&self) -> usize {
-        let is_short = self.store.is_disk_full() || self.store.held_back().is_some();
-        if is_short { (self.store.segment_bytes() / 8) as usize } else { usize::MAX }
+        (self.store.segment_bytes() / 8) as usize
     }
 
     /// Logs once that an acknowledged message goes to a topic that this broker does not know. A slave that became the master may

@@ -347,27 +347,88 @@ async fn a_group_with_less_than_a_free_segment_frees_itself_although_messages_wa
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_disk_of_fifteen_segments_full_of_timers_that_are_all_due_delivers_them_and_recovers() {
-    let mut world = world_with_disk_of(60);
-    let keys = [
-        KEPT,
-        ("diskSpaceCleanForciblyRatio", "85"),
-        ("diskSpaceWarningLevelRatio", "90"),
-        ("mappedFileSizeCommitLog", "1048576"),
-    ];
-    let broker = world.start(&[&KEYS[..], &keys].concat()).await;
-    let (client, timer) = (world.client(), format!("TIMER_DELIVER_MS\u{1}{}\u{2}", world.in_ms(100_000)));
-    let mut count = 0;
-    while client.call(send_request("Later", 0, &"x".repeat(30_000), &timer)).await.code == 0 {
+/// The properties of a delayed message by its number: timers that are due in order, timers in no order, and a level.
+const DELAYS: [fn(u64) -> String; 3] = [
+    |_| "TIMER_DELAY_SEC\u{1}60\u{2}".to_owned(),
+    |number| format!("TIMER_DELAY_SEC\u{1}{}\u{2}", 60 + number * 37 % 60),
+    |_| LEVEL_2.to_owned(),
+];
+const SMALL: [(&str, &str); 2] = [("mappedFileSizeCommitLog", "1048576"), ("messageDelayLevel", "1s 1m")];
+
+/// Sends delayed messages until one is refused. Returns whether all of them arrive, and sends are accepted again.
+async fn frees_itself(client: &Client, store: &MessageStore, delay: fn(u64) -> String) -> Result<(), String> {
+    let (mut count, body) = (0, "x".repeat(store.segment_bytes() as usize / 35));
+    while client.call(send_request("Later", 0, &body, &delay(count))).await.code == 0 {
         count += 1;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(count > 30, "{count}");
-    pass(200).await;
-    assert_eq!(broker.parts().store.max_offset("Later", 0), count);
-    client.send("Later", 0, "x", "").await;
-    world.kill(broker).await;
+    assert!(count > 10, "{count}");
+    for _ in 0..30 {
+        pass(10).await;
+        if store.max_offset("Later", 0) == count
+            && client.call(send_request("Other", 0, "x", "")).await.code == 0
+        {
+            return Ok(());
+        }
+    }
+    let (arrived, log) = (store.max_offset("Later", 0), store.commit_log_min()..store.commit_log_max());
+    let free = (store.unwritten_bytes(), store.figures().expect("measured").disk_available);
+    Err(format!("{:?}: {arrived} of {count} arrived, the log is {log:?}, {free:?} are free", delay(1)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_disk_full_of_delayed_messages_delivers_them_and_recovers() {
+    let mut stuck = Vec::new();
+    // The reserve takes the space of one segment.
+    for quarters in [16, 19, 22, 25, 32, 43, 60] {
+        for delay in DELAYS {
+            let world = world_with_disk_of(quarters);
+            let broker = world.start(&[&KEYS[..], &LIMITS, &SMALL].concat()).await;
+            let freed = frees_itself(&world.client(), &broker.parts().store, delay).await;
+            stuck.extend(freed.err().map(|state| format!("{quarters} quarters, {state}")));
+            stop(broker).await;
+        }
+    }
+    assert!(stuck.is_empty(), "{stuck:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_whose_small_disks_are_full_of_delayed_messages_delivers_them_and_recovers() {
+    for delay in DELAYS {
+        let keys = [SMALL[1], ("mappedFileSizeCommitLog", "5246976")];
+        let trio = Trio::start(&[&KEYS[3..], &LIMITS, &keys].concat()).await;
+        (0..3).for_each(|number| trio.disk(number).set_capacity(Some(30 << 20)));
+        let leader = trio.leader().await;
+        assert_eq!(
+            frees_itself(&trio.client(leader), &trio.running(leader).broker.parts().store, delay).await,
+            Ok(())
+        );
+        trio.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_takes_no_further_segment_below_its_limit_deletes_only_then_and_refuses_no_send() {
+    for has_timer in [false, true] {
+        // Three segments and the reserve are 81 % of it.
+        let mut world = World::new();
+        let disk = MemDisk::with_clock(Arc::clone(world.runtime.clock()));
+        disk.set_capacity(Some(5_200_000));
+        world.disk = Arc::new(disk);
+        let broker = world.start(&[&KEYS[..], &LIMITS, &SMALL].concat()).await;
+        let (client, store) = (world.client(), Arc::clone(&broker.parts().store));
+        if has_timer {
+            send_due(&client, "timer", world.in_ms(200_000)).await;
+        }
+        while store.commit_log_max() < 8 << 20 {
+            client.send("Other", 0, &"x".repeat(30_000), "").await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            assert!(store.commit_log_min() == 0 || store.commit_log_max() > 2 << 20, "there was room");
+        }
+        pass(100).await;
+        assert_eq!(store.max_offset("TopicA", 0), u64::from(has_timer));
+        stop(broker).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -22,6 +22,8 @@ use crate::snapshot::Snapshot;
 
 /// After so many delivered bytes the manifest says how far the runs were read, so that an open has little to skip.
 const DELIVERED_BYTES_MAX: u64 = 64 << 20;
+/// A new journal is not worth its syncs for less.
+const WASTED_BYTES_MIN: u64 = 256 << 10;
 
 /// What a store knows of its log besides the position up to which it was read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -292,7 +294,7 @@ impl TimerStore {
     /// When the disk fails. A full disk can be tried again.
     pub fn maintain(&mut self) -> Result<bool, TimerError> {
         let is_due = self.journal.len() >= self.journal_bytes || self.delivered_bytes >= DELIVERED_BYTES_MAX;
-        if is_due && self.has_room_for(self.table_bytes) {
+        if (is_due || self.wastes_scarce_space()) && self.has_room_for(self.table_bytes) {
             self.begin_journal()?;
             return Ok(true);
         }
@@ -324,6 +326,12 @@ impl TimerStore {
     /// Half of the free space stays for the log: if each attempt filled the disk, no timer could be delivered.
     fn has_room_for(&self, bytes: u64) -> bool {
         self.disk.space(&self.directory).ok().is_none_or(|space| bytes <= space.available / 2)
+    }
+
+    /// Whether the journal is mostly delivered timers, on a disk that would notice their space.
+    fn wastes_scarce_space(&self) -> bool {
+        let wasted = self.journal.len().saturating_sub(self.table_bytes);
+        wasted > self.table_bytes + WASTED_BYTES_MIN && !self.has_room_for(wasted * 4)
     }
 
     fn enter(&mut self, place: SortKey, key: &[u8], message: &[u8]) -> Result<(), TimerError> {

@@ -16,7 +16,7 @@ use disk::{GroupFlush, Space};
 use parking_lot::Mutex;
 
 use super::moment::Moment;
-use super::retention::{RetentionDecision, RetentionView, Shortage};
+use super::retention::{RetentionConfig, RetentionDecision, RetentionView, Shortage};
 use crate::commit_log::store_times::SetBacks;
 use crate::consume_queue::{ConsumeQueue, EncodedEnds, Holding, QueueEndsFile};
 use crate::error::{StoreError, unless_full};
@@ -59,7 +59,7 @@ impl CheckpointKind {
 /// The steps of the maintenance.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
-    state: Arc<StoreState>,
+    pub(super) state: Arc<StoreState>,
     /// Absent when the caller writes and syncs the log.
     flush: Option<Arc<GroupFlush>>,
     files: CheckpointFiles,
@@ -321,18 +321,17 @@ impl Maintenance {
     /// Checks the disk's free space: deletes what has expired, and refuses messages while the disk is too full. Returns how many
     /// segments were deleted.
     pub(crate) fn clean(&self, asked: bool) -> Result<usize, StoreError> {
-        let space = self.space_for_retention()?;
-        let forced = f64::from(self.state.retention.read().used_percent_forced);
-        if space.used_ratio() * 100.0 > forced {
+        let (space, limits) = self.space_for_retention()?;
+        if space.used_ratio() * 100.0 > f64::from(limits.used_percent_forced) {
             // Nothing behind the last checkpoint may be deleted, and a full disk cannot wait for the next one.
             unless_full(self.checkpoint(), "a checkpoint")?;
         }
-        let decision = self.decide(&space, asked)?;
+        let decision = self.decide(&limits, &space, asked)?;
         self.set_gate(space.used_ratio(), decision.writable);
         // A log that the caller writes needs a snapshot before a segment may go: only the caller deletes in it.
         let Some(flush) = &self.flush else { return Ok(0) };
         if let Some(before) = self.state.held_back() {
-            let is_short = self.state.retention.read().is_short(space.used_ratio());
+            let is_short = limits.is_short(space.used_ratio());
             self.state.move_waiting(HeldBack { before, reach: before, is_short });
         }
         let Some(position) = decision.delete_before else { return Ok(0) };
@@ -349,30 +348,19 @@ impl Maintenance {
         Ok(dropped)
     }
 
-    /// Measures the disk, when deleted segments have given back the room that it needs.
-    pub(crate) fn space_for_retention(&self) -> Result<Space, StoreError> {
-        let space = self.fuller_space()?;
-        if self.release_if_short(&space) { self.fuller_space() } else { Ok(space) }
-    }
-
-    /// If the disk is so full that messages would be deleted early or refused, deleted segments give all their room back now.
-    fn release_if_short(&self, space: &Space) -> bool {
-        let is_short = self.state.retention.read().is_short(space.used_ratio());
-        if is_short {
-            self.state.segments.release_now();
-        }
-        is_short
-    }
-
     /// Log and queues may lie on different disks: the fuller one decides.
     pub(crate) fn fuller_space(&self) -> Result<Space, StoreError> {
         let (log, queues) = (self.space_of_log()?, self.space_of_queues()?);
         Ok(if queues.used_ratio() > log.used_ratio() { queues } else { log })
     }
 
-    fn decide(&self, space: &Space, asked: bool) -> Result<RetentionDecision, StoreError> {
+    fn decide(
+        &self,
+        retention: &RetentionConfig,
+        space: &Space,
+        asked: bool,
+    ) -> Result<RetentionDecision, StoreError> {
         let state = &self.state;
-        let retention = state.retention.read().clone();
         let mut segments: Vec<(u64, i64)> =
             state.segments.list()?.iter().map(|info| (info.start, ms(info.modified))).collect();
         // A file was written before the next one, even if a copy or a repair gave it a later time.
@@ -383,7 +371,7 @@ impl Maintenance {
         let covered = if self.flush.is_some() { self.covered() } else { u64::MAX };
         let uploaded = state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.keep_from());
         let used_ratio = space.used_ratio();
-        let is_lasting = self.shortage.lock().note(&retention, used_ratio, state.now());
+        let is_lasting = self.shortage.lock().note(retention, used_ratio, state.now());
         let view = RetentionView {
             now: state.hooks.runtime.unix_ms(),
             hour: state.hooks.runtime.clock().hour(),
@@ -393,7 +381,7 @@ impl Maintenance {
             segments: &segments,
             keep_from: state.applied().min(covered).min(uploaded),
         };
-        Ok(state.decide_below_floor(&retention, view))
+        Ok(state.decide_below_floor(retention, view))
     }
 
     /// Takes messages, or refuses them because the disk is too full.
@@ -430,7 +418,7 @@ impl Maintenance {
 
     /// Removes from queues and index everything before `start`.
     pub(crate) fn trim(&self, start: u64) -> Result<(), StoreError> {
-        self.release_if_short(&self.fuller_space()?);
+        self.release_if_short()?;
         for queue in self.state.queues.list().iter() {
             if self.is_close_short() {
                 // The next start trims each queue when it checks its files.

@@ -68,6 +68,8 @@ pub(crate) struct StoreState {
     pub(crate) held_back_before: AtomicU64,
     /// The position up to which passes of retention may delete as things are.
     pub(crate) retention_reach: AtomicU64,
+    /// No message waited before this position when a check last found the disk nearly full.
+    pub(crate) last_floor: AtomicU64,
     pub(crate) read_limits: RwLock<ReadLimits>,
     pub(crate) retention: RwLock<RetentionConfig>,
     pub(crate) set_backs: RwLock<SetBacks>,
@@ -132,6 +134,7 @@ impl StoreState {
             disk_full: AtomicU8::new(0),
             held_back_before: AtomicU64::new(0),
             retention_reach: AtomicU64::new(0),
+            last_floor: AtomicU64::new(0),
             readable: OnceLock::new(),
             searched_to: AtomicU64::new(0),
             unreadable_file: AtomicU64::new(u64::MAX),

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use disk::Space;
+
 use crate::error::StoreError;
 use crate::store::MessageStore;
 use crate::waiting::{Admission, HeldBack, QueuePositions};
@@ -46,10 +48,14 @@ impl MessageStore {
     }
 
     /// Measures the disk itself: deliveries can fill it between two checks of the maintenance.
-    fn has_room_for_deliveries(&self) -> bool {
+    pub fn has_room_for_deliveries(&self) -> bool {
         let limit = f64::from(self.state.retention.read().used_percent_refused).midpoint(100.0);
-        self.maintenance.fuller_space().is_ok_and(|space| space.used_ratio() * 100.0 <= limit)
-            && !self.is_running_out()
+        // The segment that a move has begun may alone exceed the limit of a small disk.
+        let is_below = |space: Space| {
+            let written = space.used.saturating_sub(self.unwritten_bytes());
+            written as f64 * 100.0 <= (space.used + space.available) as f64 * limit
+        };
+        self.maintenance.fuller_space().is_ok_and(is_below) && self.leaves_room(Admission::Delivery)
     }
 
     /// The bytes that are left in the segment files.
@@ -57,11 +63,9 @@ impl MessageStore {
         self.state.segments.end().saturating_sub(self.commit_log_max())
     }
 
-    /// Whether the log has less than half a segment left, and the disk has no space for another one.
-    pub fn is_running_out(&self) -> bool {
-        let size = self.segment_bytes();
-        self.unwritten_bytes() < size / 2
-            && self.maintenance.space_of_log().is_ok_and(|space| space.total > 0 && space.available < size)
+    /// Whether an append of this kind leaves the log the room that waiting messages need to get out of its oldest segment.
+    pub fn leaves_room(&self, admission: Admission) -> bool {
+        self.maintenance.log_room().ok().flatten().is_none_or(|room| room.admits(admission))
     }
 
     /// Why no append of this kind is taken now.

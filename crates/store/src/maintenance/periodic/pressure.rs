@@ -30,8 +30,8 @@ pub struct DiskPressure {
 impl Maintenance {
     pub(crate) fn pressure(&self) -> Result<DiskPressure, StoreError> {
         let state = &self.state;
-        let (space, log) = (self.space_for_retention()?, self.space_of_log()?);
-        let (config, used_ratio) = (state.retention.read(), space.used_ratio());
+        let ((space, config), log) = (self.space_for_retention()?, self.space_of_log()?);
+        let used_ratio = space.used_ratio();
         let is_above = |percent: u8| used_ratio * 100.0 > f64::from(percent);
         let is_forced = config.forced_enabled && is_above(config.used_percent_forced);
         let is_lasting = self.shortage.lock().note(&config, used_ratio, state.now());
