@@ -24,6 +24,7 @@ use crate::config::{Config, add_name_servers};
 use crate::error::BrokerError;
 use crate::forced_recovery::{self, RecoveryError, RecoveryOptions};
 use crate::lifecycle::liveness;
+use crate::lifecycle::store_watch::StoreWatch;
 use crate::proxy_file::{ProxyFile, with_long_options};
 
 /// The variable with the broker's zone, if neither option nor file names it. Source: RocketMQ 5.3.3 `MixAll.ROCKETMQ_ZONE_ENV`.
@@ -173,6 +174,8 @@ async fn run_all(starts: Vec<Start>) -> Result<(), BrokerError> {
             return Ok(());
         }
     };
+    let _watches =
+        brokers.iter().map(|broker| StoreWatch::start(broker.parts())).collect::<Result<Vec<_>, _>>()?;
     brokers.iter().for_each(announce);
     daemon::notify::ready();
     let probe = async || drop(join_all(brokers.iter().map(|broker| liveness::probe(broker.parts()))).await);

@@ -7,3 +7,4 @@ pub(crate) mod liveness;
 pub(crate) mod planned_stop;
 pub(crate) mod request_rows;
 pub(crate) mod services;
+pub(crate) mod store_watch;

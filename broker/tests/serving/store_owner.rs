@@ -313,3 +313,19 @@ fn only_an_unwritable_store_gets_advice_on_its_owner_and_mount() {
     }
     assert!(!said(ErrorKind::StorageFull).contains("chown"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_ends_when_its_store_is_moved_and_the_store_opens_again() {
+    let home = Arc::new(TempDir::new().unwrap());
+    let [file, output, root, moved] =
+        ["broker.conf", "output", "store", "moved"].map(|name| home.path().join(name));
+    fs::write(&file, properties(&home, &[("brokerIP1", "127.0.0.1")]).to_text()).unwrap();
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_mqbroker"));
+    command.arg("-c").arg(file).env_clear().env("HOME", home.path());
+    let mut broker = command.stdout(File::create(&output).unwrap()).spawn().unwrap();
+    until("it has started", || fs::read_to_string(&output).unwrap().contains("boot success")).await;
+    fs::rename(&root, &moved).unwrap();
+    until("it ends", || broker.try_wait().unwrap().is_some()).await;
+    assert_eq!(broker.wait().unwrap().code(), Some(70));
+    start_in(&home, &[("storePathRootDir", moved.to_str().unwrap())]).await.stop().await;
+}
