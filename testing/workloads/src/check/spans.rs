@@ -36,10 +36,11 @@ const EFFECTS: [(Effect, &str); 9] = [
         Effect::Crash,
         "Kill KillMidway KillInStop KillInStart FailedSync Unreadable FlippedBit DamagedLogs DamagedQueues \
          SegmentsRemoved WrongClock Unmounted QueueFilesLost StaleTables SnapshotFromReplay OtherKeys Replace \
-         LeftBehind Found kill-* fsync-eio-* wipe-follower bitflip-follower truncate-follower stale-follower \
-         unreadable-follower replace-replica retention-lag found-group take-over two-take-overs",
+         Emptied VolumeMissing LeftBehind Found kill-* fsync-eio-* wipe-follower unmount-follower \
+         bitflip-follower truncate-follower stale-follower unreadable-follower replace-replica retention-lag \
+         found-group take-over two-take-overs",
     ),
-    (Effect::PowerCut, "PowerCut ElectorsPowerCut DamagedEnd power-*"),
+    (Effect::PowerCut, "PowerCut ElectorsPowerCut DamagedEnd power-* only-a-majority"),
     (Effect::Stop, "Stop stop-* rolling-*"),
     (Effect::Transfer, "Transfer move-site"),
     (

@@ -6,6 +6,7 @@
 
 mod administration;
 pub mod body;
+mod canary;
 mod delay;
 mod field;
 mod grpc;
@@ -27,6 +28,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 pub use administration::{administer, check_administration};
+pub use canary::Canary;
 pub use field::{Field, Tally};
 pub use observer::observe;
 pub use wire::{Extra, Wire};

@@ -3,6 +3,8 @@
 //! A connection that was never established, and a refusal before the server did anything, are failures. Everything else that is not a
 //! success is unknown.
 
+mod pop;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use protocol::{RemotingCommand, RequestCode, own_fields};
 use remoting::{ClientConfig, Handler, NoRequests, RemotingClient};
 use serde_json::{Value, json};
 
+pub(super) use self::pop::Popped;
 use super::body;
 use crate::history::{Answer, Ended, Placed};
 use crate::stored::{self, Kept};
@@ -29,7 +32,6 @@ const PULL_RETRY_IMMEDIATELY: i32 = 20;
 const PULL_OFFSET_MOVED: i32 = 21;
 const QUERY_NOT_FOUND: i32 = 22;
 const TOPIC_NOT_EXIST: i32 = 17;
-const POLLING_TIMEOUT: i32 = 210;
 
 /// Messages of one pull.
 const PULL_MESSAGES: u32 = 32;
@@ -50,19 +52,6 @@ pub struct Extra {
     pub delay_level: u32,
     /// Delivered after so many milliseconds; 0 is at once.
     pub delay_ms: u64,
-}
-
-/// A popped message.
-#[derive(Clone, Debug)]
-pub struct Popped {
-    /// Its queue.
-    pub queue: u32,
-    /// Its queue offset.
-    pub offset: u64,
-    /// Its value.
-    pub value: u64,
-    /// The receipt handle of this delivery.
-    pub receipt: String,
 }
 
 impl Wire {
@@ -211,51 +200,6 @@ impl Wire {
         };
         let items = kept.into_iter().map(|kept| (kept.offset, kept.value)).collect();
         Ended::Ok(Answer::Batch { items, end, min })
-    }
-
-    /// Pops messages of any queue, without waiting for new ones; `None` without a successful answer.
-    pub async fn pop(
-        &self,
-        member: Member,
-        topic: &str,
-        group: &str,
-        invisible: Duration,
-    ) -> Option<Vec<Popped>> {
-        let request = RemotingCommand::request(RequestCode::PopMessage)
-            .with_ext("consumerGroup", group)
-            .with_ext("topic", topic)
-            .with_ext("queueId", "-1")
-            .with_ext("maxMsgNums", "32")
-            .with_ext("invisibleTime", &invisible.as_millis().to_string())
-            .with_ext("pollTime", "0")
-            .with_ext("bornTime", "0")
-            .with_ext("initMode", "0");
-        let answer = self.call(member, request).await.ok()?;
-        if answer.code == POLLING_TIMEOUT {
-            return Some(Vec::new());
-        }
-        let popped = answer.ext_fields.get("popTime").filter(|_| answer.code == SUCCESS)?;
-        let popped = |kept: Kept| {
-            let Kept { queue, offset, value, .. } = kept;
-            let receipt = format!(
-                "{offset} {popped} {} 0 0 {} {queue} {offset}",
-                invisible.as_millis(),
-                self.cluster.broker_name
-            );
-            Popped { queue, offset, value, receipt }
-        };
-        Some(stored::records(&answer.body)?.into_iter().map(popped).collect())
-    }
-
-    /// Acknowledges a message.
-    pub async fn acknowledge(&self, member: Member, topic: &str, group: &str, message: &Popped) -> Ended {
-        let request = RemotingCommand::request(RequestCode::AckMessage)
-            .with_ext("consumerGroup", group)
-            .with_ext("topic", topic)
-            .with_ext("queueId", &message.queue.to_string())
-            .with_ext("extraInfo", &message.receipt)
-            .with_ext("offset", &message.offset.to_string());
-        self.done(member, request).await
     }
 
     /// Deletes a topic.
