@@ -43,6 +43,7 @@ pub(crate) fn repeat(Repeat { seed, faults, shortens, results }: &Repeat) -> any
     let faults: Vec<String> = scenario.faults.iter().map(|fault| format!("  {fault:?}")).collect();
     say(&format!("{:?} with the workload {}, and these faults:", scenario.shape, scenario.workload.name()));
     say(&faults.join("\n"));
+    scenario.liveness.iter().for_each(|phase| say(&format!("  {phase:?}")));
     outcome.outages.iter().for_each(|outage| say(&format!("  {outage:?}")));
     say(&Excuses(outcome.excused).report());
     outcome.findings.iter().for_each(|finding| say(&format!("finding: {finding}")));

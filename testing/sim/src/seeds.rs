@@ -150,6 +150,11 @@ fn words(scenario: &Scenario) -> BTreeSet<String> {
     let faults = scenario.faults.iter().map(|planned| name(&planned.fault));
     let faults = faults.chain(scenario.last_fault.iter().map(|fault| name(fault)));
     let faults = faults.chain(scenario.episodes.iter().map(|episode| name(episode)));
+    let faults = faults.chain(scenario.liveness.iter().flat_map(|phase| {
+        let words =
+            ["liveness".to_owned(), name(&phase.outsider), name(&phase.names[0]), name(&phase.comeback)];
+        words.into_iter().chain(phase.tears.then(|| "torn".to_owned()))
+    }));
     let flush = if scenario.is_async { "async" } else { "sync" };
     let library = scenario.has_library.then_some("library");
     let others = [scenario.workload.name(), flush]

@@ -82,6 +82,17 @@ impl Injector {
         });
     }
 
+    /// Restarts a replica on the empty directory below its volume, and later on the volume.
+    pub(super) async fn start_without_volume(&self, targets: &[u8], lasts: Duration) {
+        let mut volumes = Vec::new();
+        self.on(targets, |machine| volumes.push(machine.unmount()));
+        sleep(lasts).await;
+        self.on(targets, |machine| {
+            machine.swap_disk(volumes.remove(0));
+            machine.disk().set_capacity(None);
+        });
+    }
+
     /// Restarts a broker that has messages while one of its two directories is not mounted.
     pub(super) async fn start_unmounted(&self, targets: &[u8], lasts: Duration, dice: &mut Dice) {
         let half = if dice.chance(60) { Half::CommitLog } else { Half::Root };

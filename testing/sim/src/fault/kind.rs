@@ -114,6 +114,10 @@ pub enum Fault {
     Transfer,
     /// An operator takes a replica out of the group, and lets it join again with an empty disk.
     Replace,
+    /// A replica restarts with an empty disk, and no operator acts.
+    Emptied,
+    /// The same, and later it restarts with its own disk again.
+    VolumeMissing,
     /// An operator makes the brokers delete the log files that they no longer need.
     Purge,
     /// A follower is away until the others have deleted what it lacks, and is killed while it takes over their snapshot.
@@ -198,6 +202,25 @@ impl Fault {
         Self::Purge,
         Self::LeftBehind,
         Self::LeftBehind,
+    ];
+
+    /// The faults before only a majority is healed: any majority still has every acknowledged entry, and knows it. A power cut of a
+    /// slow disk can leave a sound entry behind a torn one, which looks like damage (docs/guarantees.md).
+    pub(super) const IN_STORM: &[Self] = &[
+        Self::Kill(Target::Leader),
+        Self::Kill(Target::Majority),
+        Self::KillMidway(Target::All),
+        Self::KillInStart(Target::Any),
+        Self::KillInStop(Target::Leader),
+        Self::PowerCut(Target::Any),
+        Self::PowerCut(Target::All),
+        Self::Pause(Target::Any),
+        Self::Partition,
+        Self::OneWay,
+        Self::LeaderHalfDeaf,
+        Self::LeaderElected,
+        Self::ElectorsPowerCut,
+        Self::Transfer,
     ];
 
     /// The faults while a group forms: they leave the data of its first replica alone.

@@ -1,5 +1,7 @@
 //! Which faults strike, when, and for how long.
 
+use std::time::Duration;
+
 use workloads::Dice;
 
 use super::kind::Fault;
@@ -8,6 +10,13 @@ use crate::world::Shape;
 /// The time in which a group forms. Two new replicas that cannot reach the first one for ten seconds form a group without its messages, so
 /// faults in this time are short.
 pub(super) const FOUNDING_MS: u64 = 15_000;
+
+/// How long faults strike all machines before only a majority is healed.
+pub(crate) const STORM: Duration = Duration::from_secs(10);
+
+/// The number of the fault that takes a volume, and how many of a hundred runs have it.
+const LOST_VOLUME_NUMBER: u32 = 400;
+const LOST_VOLUME_PERCENT: u64 = 40;
 
 /// A fault that will strike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,4 +62,28 @@ pub fn draw(mut dice: Dice, shape: Shape, time_ms: u64) -> Vec<Planned> {
     numbered
         .map(|(number, (at_ms, lasts_ms, fault, seed))| Planned { number, at_ms, lasts_ms, fault, seed })
         .collect()
+}
+
+/// At most one start of a replica with an empty disk, after which no operator acts.
+pub fn draw_lost_volume(mut dice: Dice, time_ms: u64) -> Option<Planned> {
+    dice.chance(LOST_VOLUME_PERCENT).then(|| Planned {
+        number: LOST_VOLUME_NUMBER,
+        at_ms: dice.between(FOUNDING_MS, time_ms),
+        lasts_ms: dice.between(1, 30_000),
+        fault: if dice.chance(50) { Fault::Emptied } else { Fault::VolumeMissing },
+        seed: dice.roll(),
+    })
+}
+
+/// Up to four faults that begin within [`STORM`]. About half of them outlast it.
+pub(crate) fn draw_storm(mut dice: Dice) -> Vec<Planned> {
+    let (time_ms, numbers) = (STORM.as_millis() as u64, 0..dice.below(5) as u32);
+    let plan = |number| Planned {
+        number,
+        at_ms: dice.below(time_ms),
+        lasts_ms: dice.between(1, time_ms),
+        fault: *dice.pick(Fault::IN_STORM).expect("there are faults"),
+        seed: dice.roll(),
+    };
+    numbers.map(plan).collect()
 }

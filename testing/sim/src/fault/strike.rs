@@ -60,6 +60,12 @@ impl Injector {
         if plan.iter().any(|planned| planned.fault == Fault::Found) {
             self.end_classic_mode().await;
         }
+        self.strike_all(plan).await;
+        self.heal_all();
+    }
+
+    /// Carries out the faults. If it is dropped, those that last at that moment stay.
+    pub(crate) async fn strike_all(&self, plan: &[Planned]) {
         let began = Instant::now();
         let mut striking = JoinSet::new();
         for planned in plan {
@@ -80,7 +86,6 @@ impl Injector {
         while let Some(struck) = striking.join_next().await {
             struck.expect("a fault strikes without a panic");
         }
-        self.heal_all();
     }
 
     /// Carries out a fault, and undoes it when its time is up.
@@ -177,6 +182,8 @@ impl Injector {
             }
             Fault::Transfer => return self.transfer(&mut dice).await,
             Fault::Replace => return self.replace(targets).await,
+            Fault::Emptied => self.on(targets, Machine::replace_disk),
+            Fault::VolumeMissing => return self.start_without_volume(targets, lasts).await,
             Fault::Purge => return self.purge(targets).await,
             Fault::Reconfigure(_) => return self.reconfigure(targets, &mut dice).await,
             Fault::LeftBehind => self.leave_behind(targets, &mut dice).await,
@@ -196,6 +203,9 @@ impl Injector {
         if planned.fault == Fault::Unreadable {
             // A replica finds an unreadable part when it reads it for a request, when it checks its log each hour, and when it starts.
             self.on(targets, |machine| machine.kill());
+        }
+        if matches!(planned.fault, Fault::FullDisk(_)) {
+            self.on(targets, |machine| machine.disk().set_capacity(None));
         }
         self.on(targets, heal);
         if matches!(planned.fault, Fault::SlowLinks | Fault::SlowMachine(_)) {
@@ -302,7 +312,7 @@ impl Injector {
             Fault::LeftBehind => Target::Follower,
             Fault::Bucket(_) | Fault::SlowBucket | Fault::AtUpload(_) => return Vec::new(),
             // Only one disk may lose synced bytes: the others still have them.
-            Fault::FailedSync(_) => return vec![self.sick],
+            Fault::FailedSync(_) | Fault::Emptied | Fault::VolumeMissing => return vec![self.sick],
             // A majority that is short of space, or agrees on a wrong time, may delete.
             Fault::Neighbour | Fault::WrongClock | Fault::SegmentsRemoved => return vec![self.sick],
             Fault::Unreadable | Fault::FlippedBit | Fault::Replace => {
@@ -364,21 +374,26 @@ impl Injector {
 
     /// Undoes all effects on all machines.
     fn heal_all(&self) {
-        let brokers: Vec<u8> = self.cluster.lock().machines().map(Machine::number).collect();
+        let machines: Vec<u8> = self.cluster.lock().machines().map(Machine::number).collect();
         self.mend_links();
-        self.on(&brokers, heal);
+        self.on(&machines, |machine| machine.disk().set_capacity(None));
+        self.heal_among(&machines);
+    }
+
+    /// Lets these machines run, and reach each other.
+    pub(crate) fn heal_among(&self, machines: &[u8]) {
+        self.on(machines, heal);
         let cluster = self.cluster.lock();
-        for (one, other) in brokers.iter().flat_map(|one| brokers.iter().map(move |other| (*one, *other))) {
+        for (one, other) in machines.iter().flat_map(|one| machines.iter().map(move |other| (*one, *other))) {
             cluster.network().mend(address(one), address(other));
         }
     }
 }
 
-/// Removes all effects from a machine, and starts its process.
+/// Removes all effects from a machine, and starts its process. Its disk keeps its size.
 fn heal(machine: &mut Machine) {
     machine.pause(false);
     machine.kill_after(u64::MAX);
-    machine.disk().set_capacity(None);
     machine.runtime().delay_steps(Duration::ZERO);
     machine.start();
 }

@@ -81,6 +81,9 @@ const OLD_FAULTS: &[Planted] = &[
     bug("units-trusted", &["damagedqueues"]),
     bug("damage-taken-for-torn-end", &["group", "damagedend"]),
     bug("repair-serves-nobody", &["group", "damagedlogs"]),
+    bug("torn-write-awaits-all", &["liveness", "torn"]),
+    bug("popped-never-moves", &["liveness"]),
+    bug("absent-voter-has-room", &["liveness"]),
 ];
 
 /// Bugs that seeds reach too rarely, each with the arguments of `cargo test` for a test that fails with it.

@@ -157,6 +157,12 @@ async fn live(scenario: &Scenario) -> Outcome {
         of_archive = archive::run(&cluster, &view).await.err();
         leaders.lock().iter_mut().for_each(|leaders| leaders.excuse_since(since));
     }
+    let mut of_liveness = None;
+    if let Some(liveness) = scenario.liveness.filter(|_| drained.is_ok()) {
+        let since = recorder.now();
+        of_liveness = liveness.run(&cluster, &view, dice.fork("liveness phase")).await.err();
+        leaders.lock().iter_mut().for_each(|leaders| leaders.excuse_since(since));
+    }
     keeping.abort();
     watching.abort();
     emptying.into_iter().for_each(|emptying| emptying.abort());
@@ -184,6 +190,7 @@ async fn live(scenario: &Scenario) -> Outcome {
     findings.extend(of_episodes);
     findings.extend(of_reuse);
     findings.extend(of_bucket.or(of_archive));
+    findings.extend(of_liveness.map(|finding| format!("liveness: {finding}")));
     let requests = history.iter().filter(|event| event.call.is_some()).count() + of_library.sends.len();
     // The tasks of the machines have to end before the runtime.
     cluster.lock().machines().for_each(|machine| machine.kill());
@@ -273,8 +280,8 @@ fn judge(
 
 /// The members whose disks were replaced. Their terms were lost with the disks.
 fn replaced(faults: &[(u64, FaultNote)]) -> BTreeSet<Member> {
-    let name = format!("{:?}", Fault::Replace);
-    let notes = faults.iter().filter(|(_, note)| note.nemesis == name);
+    let names = [Fault::Replace, Fault::Emptied, Fault::VolumeMissing].map(|fault| format!("{fault:?}"));
+    let notes = faults.iter().filter(|(_, note)| names.contains(&note.nemesis));
     notes.flat_map(|(_, note)| note.nodes.iter().copied()).collect()
 }
 

@@ -5,6 +5,7 @@ use workloads::check::lite::layout;
 use workloads::workload::Kind;
 
 use super::episode::Episode;
+use super::liveness::Liveness;
 use super::{aging, tiered};
 use crate::fault::{self, Fault, LastFault, Planned};
 use crate::world::{Keys, Shape};
@@ -49,6 +50,9 @@ const REUSE_PERCENT: u64 = 25;
 /// How many of a hundred runs threaten the copies of messages, of those with SYNC_FLUSH in which no message expires.
 const COPIES_PERCENT: u64 = 45;
 
+/// How many of a hundred runs end with the liveness phase, of those with one Raft group and SYNC_FLUSH.
+const LIVENESS_PERCENT: u64 = 60;
+
 /// The plan of a run.
 #[derive(Debug, Clone)]
 pub struct Scenario {
@@ -86,6 +90,8 @@ pub struct Scenario {
     pub last_fault: Option<LastFault>,
     /// What follows the faults and their verdict.
     pub episodes: Vec<Episode>,
+    /// The phase at the very end, in which only a majority is healed.
+    pub liveness: Option<Liveness>,
 }
 
 impl Scenario {
@@ -151,6 +157,8 @@ impl Scenario {
         faults.extend(fault::draw_local(dice.fork("local state"), shape, expires, FAULTS_MS));
         if threatens_copies {
             faults.extend(fault::draw_bad_machines(dice.fork("bad machines"), shape, FAULTS_MS));
+        } else if shape.is_raft() {
+            faults.extend(fault::draw_lost_volume(dice.fork("lost volume"), FAULTS_MS));
         }
         let mut episodes = Episode::draw(dice.fork("episodes"), shape, is_async);
         if is_tiered {
@@ -171,6 +179,10 @@ impl Scenario {
         // A send whose first copy a damaged queue hides is stored again.
         let damages_queues = faults.iter().any(|planned| planned.fault == Fault::DamagedQueues);
         let holds_units = dice.fork("checkpoints").chance(50);
+        // Retention has other rules with a bucket, and at group version 1.
+        let may_demand =
+            shape.is_raft() && shape.groups().count() == 1 && !is_async && !is_tiered && !is_held_back;
+        let mut liveness = dice.fork("liveness");
         Self {
             seed,
             shape,
@@ -188,6 +200,8 @@ impl Scenario {
             is_async,
             held_back: is_held_back.then(|| 1 + version.below(3) as u8),
             episodes,
+            liveness: (may_demand && liveness.chance(LIVENESS_PERCENT))
+                .then(|| Liveness::draw(&mut liveness)),
             faults,
             last_fault: draw_last_fault(&mut dice.fork("last fault"), shape, expires && !is_tiered),
         }

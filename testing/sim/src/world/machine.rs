@@ -120,9 +120,13 @@ impl Machine {
 
     /// Ends the process and replaces the disk by an empty one.
     pub fn replace_disk(&mut self) {
-        self.kill();
+        self.unmount();
         self.damage = Damage::default();
-        self.disk = MemDisk::with_clock(Arc::clone(self.runtime.clock()));
+    }
+
+    /// The same for a disk that may return, and is returned.
+    pub fn unmount(&mut self) -> MemDisk {
+        self.swap_disk(MemDisk::with_clock(Arc::clone(self.runtime.clock())))
     }
 
     /// Runs `mqbroker restore` for its first broker, on its empty disk.
@@ -152,10 +156,12 @@ impl Machine {
         }
     }
 
-    /// A disk with a copy of the first group's store, without the key index, which a start builds again.
+    /// A disk with a copy of a name server's files, or of the first group's store without the key index, which a start builds again.
     pub fn copy_disk(&self) -> MemDisk {
         let copy = MemDisk::with_clock(Arc::clone(self.runtime.clock()));
-        copy_directory(&self.disk, &copy, Path::new(&Group::FIRST.root())).expect("both disks are sound");
+        let root =
+            if matches!(self.program, Program::NameServer) { "/".to_owned() } else { Group::FIRST.root() };
+        copy_directory(&self.disk, &copy, Path::new(&root)).expect("both disks are sound");
         copy
     }
 
@@ -306,6 +312,11 @@ impl Machine {
     /// Kills the process after so many more changes of its disk, in the middle of its work.
     pub fn kill_after(&self, changes: u64) {
         self.with_life(|life| life.access.end_after(changes));
+    }
+
+    /// Kills the process in its next write to the first group's log that is longer than this, after about so many bytes.
+    pub fn kill_in_write(&self, bytes: u64) {
+        self.with_life(|life| life.access.end_in_write(bytes));
     }
 
     /// Ends the process, and loses some of the unsynced writes completely and some in part, as the seed determines.

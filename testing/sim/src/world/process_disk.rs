@@ -12,6 +12,9 @@ use bytes::Bytes;
 use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, MemDisk, OpenHow, Space};
 use runtime::Process;
 
+use super::damage::BLOCK_BYTES;
+use super::group::Group;
+
 /// The access of a process to its machine's disk.
 #[derive(Debug)]
 pub(super) struct Access {
@@ -20,12 +23,15 @@ pub(super) struct Access {
     is_power_cut: AtomicBool,
     /// Changes until the process is killed; the largest number means never.
     changes_left: AtomicU64,
+    /// The process is killed in a write to its log that is longer than this.
+    write_bytes_max: AtomicU64,
 }
 
 impl Default for Access {
     fn default() -> Self {
         let [is_ended, is_power_cut] = [false, false].map(AtomicBool::new);
-        Self { is_ended, is_power_cut, changes_left: AtomicU64::new(u64::MAX) }
+        let [changes_left, write_bytes_max] = [u64::MAX; 2].map(AtomicU64::new);
+        Self { is_ended, is_power_cut, changes_left, write_bytes_max }
     }
 }
 
@@ -48,6 +54,11 @@ impl Access {
     /// Kills the process before it changes the disk once more than so many times.
     pub(super) fn end_after(&self, changes: u64) {
         self.changes_left.store(changes, Ordering::Relaxed);
+    }
+
+    /// Kills the process at the first block boundary that lies more than so many bytes into a write to its log.
+    pub(super) fn end_in_write(&self, bytes: u64) {
+        self.write_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Whether a change takes effect. Does not return if the process is killed at this change.
@@ -95,7 +106,12 @@ impl Disk for ProcessDisk {
         if makes_it && !self.access.may_change() {
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, "the process has ended"));
         }
-        Ok(Arc::new(ProcessFile { file: self.disk.open(path, how)?, access: Arc::clone(&self.access) }))
+        let is_log = path.starts_with(Group::FIRST.commit_log());
+        Ok(Arc::new(ProcessFile {
+            file: self.disk.open(path, how)?,
+            is_log,
+            access: Arc::clone(&self.access),
+        }))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -149,6 +165,7 @@ impl Disk for ProcessDisk {
 #[derive(Debug)]
 struct ProcessFile {
     file: Arc<dyn DiskFile>,
+    is_log: bool,
     access: Arc<Access>,
 }
 
@@ -158,7 +175,18 @@ impl DiskFile for ProcessFile {
     }
 
     fn write_vectored_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
-        self.access.change(|| self.file.write_vectored_at(position, slices))
+        self.access.change(|| {
+            let limit = position.saturating_add(self.access.write_bytes_max.load(Ordering::Relaxed));
+            let kept = limit
+                .checked_next_multiple_of(BLOCK_BYTES)
+                .map_or(usize::MAX, |end| (end - position) as usize);
+            if self.is_log && kept < slices.iter().map(|slice| slice.len()).sum::<usize>() {
+                let bytes = slices.iter().flat_map(|slice| slice.iter().copied());
+                self.file.write_at(position, &Vec::from_iter(bytes.take(kept)))?;
+                Process::exit_simulated("killed in a write to its log");
+            }
+            self.file.write_vectored_at(position, slices)
+        })
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {

@@ -5,6 +5,7 @@ mod divergence;
 mod episodes;
 mod failover;
 mod large_tables;
+mod liveness;
 mod repeated_sends;
 mod runs;
 mod seen_by_seeds;

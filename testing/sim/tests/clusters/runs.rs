@@ -22,6 +22,7 @@ fn the_same_seed_gives_the_same_history_byte_for_byte() {
             has_library: true,
             expires: false,
             threatens_copies: false,
+            liveness: None,
             ..Scenario::of(seed)
         };
         scenario.faults = draw(Dice::new(seed), scenario.shape, 270_000);
@@ -50,6 +51,7 @@ fn a_cluster_without_faults_serves_every_workload() {
             shape: Shape::Group(3),
             faults: Vec::new(),
             threatens_copies: false,
+            liveness: None,
             ..Scenario::of(7)
         };
         let outcome = on_own_thread(&scenario);

@@ -1,0 +1,89 @@
+//! What a seed determines of its liveness phase.
+
+use workloads::Dice;
+
+/// The plan of the phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Liveness {
+    /// The fault that stays on the replica outside the majority.
+    pub outsider: Outsider,
+    /// The same for each name server.
+    pub names: [Names; 2],
+    /// Whether a replica of the majority ends in the middle of a write to its log.
+    pub tears: bool,
+    /// How the outsider returns in the end.
+    pub comeback: Comeback,
+}
+
+/// The lasting fault of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outsider {
+    /// Its process has ended, and its machine refuses connections.
+    Down,
+    /// Its machine has no power.
+    Dark,
+    /// Its process stands still.
+    Frozen,
+    /// It reaches only clients and name servers.
+    Isolated,
+    /// It gets no packet of the other replicas.
+    Deaf,
+    /// They get none of its packets.
+    Mute,
+    /// It reaches one of them.
+    HalfConnected,
+    /// Its disk hangs.
+    Hanging,
+    /// Another program takes all space of its disk, again and again.
+    Crowded,
+    /// It is killed and restarted every few seconds.
+    Crashing,
+}
+
+/// The lasting state of a name server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Names {
+    /// It works.
+    Sound,
+    /// It restarts from an old copy of its disk.
+    Stale,
+    /// It restarts with an empty disk.
+    Blank,
+    /// It restarts with the record of another group of this broker name.
+    Foreign,
+    /// It accepts connections, and answers nothing.
+    Silent,
+    /// Its process has ended.
+    Gone,
+}
+
+/// The disk with which a replica returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Comeback {
+    /// Its own.
+    OwnDisk,
+    /// An empty one.
+    EmptyDisk,
+    /// An empty one at first, and its own after another restart.
+    LateMount,
+}
+
+impl Liveness {
+    pub(in crate::run) fn draw(dice: &mut Dice) -> Self {
+        use Names::{Blank, Foreign, Gone, Silent, Sound, Stale};
+        use Outsider::{Crashing, Crowded, Dark, Deaf, Down, Frozen, HalfConnected, Hanging, Isolated, Mute};
+        Self {
+            outsider: one_of(
+                dice,
+                &[Down, Dark, Frozen, Isolated, Deaf, Mute, HalfConnected, Hanging, Crowded, Crashing],
+            ),
+            names: [(); 2].map(|()| one_of(dice, &[Sound, Stale, Blank, Foreign, Silent, Gone])),
+            tears: dice.chance(50),
+            comeback: one_of(dice, &[Comeback::OwnDisk, Comeback::EmptyDisk, Comeback::LateMount]),
+        }
+    }
+}
+
+fn one_of<T: Copy>(dice: &mut Dice, choices: &[T]) -> T {
+    *dice.pick(choices).expect("there are choices")
+}
