@@ -10,7 +10,7 @@ use workloads::Dice;
 use workloads::check::panics::ServerLog;
 use workloads::view::{Member, Mode};
 
-use super::conf::{self, StoreKeys};
+use super::conf::{self, Retention, StoreKeys};
 use super::image::Image;
 use super::ledger::Ledger;
 use super::plan::{Addresses, Plan};
@@ -46,8 +46,8 @@ pub struct Settings {
     pub image_bytes: Option<u64>,
     /// Size of commit log files.
     pub segment_bytes: u64,
-    /// Old files may be deleted.
-    pub retention: bool,
+    /// When old files are deleted.
+    pub retention: Retention,
     /// Name of a planted bug, for builds that contain some.
     pub plant: Option<String>,
     /// The seed of the proxies' random numbers.

@@ -7,13 +7,24 @@ use workloads::view::{Member, Mode};
 
 use super::plan::{Plan, Service};
 
+/// When the brokers of a run delete old files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retention {
+    /// Never: a full disk refuses messages, because the checkers read all files.
+    KeepsAll,
+    /// As soon as they are sealed.
+    AtOnce,
+    /// When the disks reach their limit.
+    ByDisk,
+}
+
 /// The keys of the store that depend on the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreKeys {
     /// Small, so that a run rolls over several files.
     pub segment_bytes: u64,
-    /// Files are deleted by hand, as soon as they are sealed.
-    pub retention: bool,
+    /// When files are deleted.
+    pub retention: Retention,
     /// The store is on the machine's own file system, which other programs fill too.
     pub shares_disk: bool,
 }
@@ -36,9 +47,8 @@ pub fn broker(plan: &Plan, member: Member, store: &Path, keys: StoreKeys) -> Set
     settings.set("transactionCheckInterval", 1_000);
     settings.set("transactionCheckMax", 1_000);
     settings.set("flushDiskType", if plan.mode.syncs() { "SYNC_FLUSH" } else { "ASYNC_FLUSH" });
-    // A full disk must refuse messages: the checkers still read the files that the broker would delete.
-    settings.set("cleanFileForciblyEnable", false);
-    if keys.retention {
+    settings.set("cleanFileForciblyEnable", keys.retention == Retention::ByDisk);
+    if keys.retention == Retention::AtOnce {
         settings.set("fileReservedTime", 0);
         settings.set("deleteWhen", "00;01;02;03;04;05;06;07;08;09;10;11;12;13;14;15;16;17;18;19;20;21;22;23");
     }
@@ -98,7 +108,8 @@ mod tests {
         Plan { mode, replicas: mode.replicas(), name_servers: 1, addresses, topic: "T".to_owned(), queues: 4 }
     }
 
-    const KEYS: StoreKeys = StoreKeys { segment_bytes: 1 << 20, retention: false, shares_disk: true };
+    const KEYS: StoreKeys =
+        StoreKeys { segment_bytes: 1 << 20, retention: Retention::KeepsAll, shares_disk: true };
 
     #[test]
     fn each_replica_sees_itself_directly_and_the_others_through_proxies() {

@@ -39,7 +39,7 @@ fn read(path: PathBuf) -> Result<Vec<u8>> {
 }
 
 /// The segment files of a directory, in order.
-fn segments(directory: &Path) -> Result<Vec<(u64, PathBuf)>> {
+pub fn segments(directory: &Path) -> Result<Vec<(u64, PathBuf)>> {
     let failed = |source| Error::File { doing: "listing", path: directory.to_owned(), source };
     let mut files = Vec::new();
     let entries = match std::fs::read_dir(directory) {

@@ -14,6 +14,7 @@ mod plan;
 pub mod tool;
 
 pub use cluster::{Cluster, Settings};
+pub use conf::Retention;
 pub use image::Image;
 pub use ledger::Ledger;
 pub use plan::{Addresses, Plan, Service};

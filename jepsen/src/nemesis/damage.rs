@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use workloads::Dice;
+use workloads::check::Finding;
 use workloads::view::Member;
 
 use super::act::{Struck, Undo};
@@ -27,21 +28,19 @@ const NEEDS_AN_EMPTY_STORE: &str = "this slave needs an empty store";
 /// A group that has a majority elects a leader within this time.
 const LEADS_WITHIN: Duration = Duration::from_secs(10);
 
-/// A replica that was removed must join again within this time.
+/// A replica that was removed or emptied must join again within this time.
 const JOINS_WITHIN: Duration = Duration::from_secs(30);
+
+/// A volume is mounted within this time: before or after the group has taken its replica in.
+const UNMOUNTED_MS: u64 = 15_000;
 
 /// Kills the member, damages its files and starts it again at once.
 pub(super) fn damage(injector: &Injector, damage: Damage, member: Member, dice: &mut Dice) -> Result<Struck> {
     let cluster = &injector.cluster;
     let what = match damage {
-        Damage::Wipe => {
-            cluster.server_of(member).kill()?;
-            return Ok(match rebuild(injector, member)? {
-                None => {
-                    Struck::installed(vec![member], format!("n{member}: its disk is empty"), Undo::default())
-                }
-                Some(why) => Struck::indeterminate(vec![member], why, Undo::starting(&[member])),
-            });
+        Damage::Wipe => return start_empty(injector, member, None),
+        Damage::Unmount => {
+            return start_empty(injector, member, Some(Duration::from_millis(dice.below(UNMOUNTED_MS))));
         }
         Damage::BitFlip => {
             cluster.server_of(member).kill()?;
@@ -75,6 +74,47 @@ pub(super) fn damage(injector: &Injector, damage: Damage, member: Member, dice: 
     cluster.start_member(member)?;
     let undo = Undo { start: vec![member], rebuild: vec![member], ..Undo::default() };
     Ok(Struck::installed(vec![member], format!("n{member}: {what}"), undo))
+}
+
+/// Restarts a member without its store, and with it again after `mounted_after`. A replica has to become a voter with no command.
+fn start_empty(injector: &Injector, member: Member, mounted_after: Option<Duration>) -> Result<Struck> {
+    let cluster = &injector.cluster;
+    let (root, volume) = (cluster.root(member), cluster.store(member).join("unmounted"));
+    let rename = |from: &Path, to: &Path| std::fs::rename(from, to).map_err(|source| failed(from, source));
+    cluster.server_of(member).kill()?;
+    let what = if let Some(time) = mounted_after {
+        rename(&root, &volume)?;
+        cluster.start_member(member)?;
+        injector.wait(time);
+        cluster.server_of(member).kill()?;
+        remove(&root)?;
+        rename(&volume, &root)?;
+        format!("n{member}: its volume is missing for {time:?}")
+    } else {
+        wipe(cluster, member)?;
+        format!("n{member}: its disk is empty")
+    };
+    cluster.start_member(member)?;
+    if cluster.plan.mode.is_raft() && !comes_to_lead(injector, member) {
+        let mut finding = Finding::new("liveness");
+        finding.anomaly("a replica does not become a voter", || what.clone());
+        injector.add_finding(finding);
+    }
+    Ok(Struck::installed(vec![member], what, Undo::default()))
+}
+
+/// Whether a replica accepts the leadership in time, which only a voter with the whole log does.
+fn comes_to_lead(injector: &Injector, member: Member) -> bool {
+    let (deadline, name) = (Instant::now() + JOINS_WITHIN, injector.cluster.plan.name(member));
+    while Instant::now() < deadline && !injector.stopping() {
+        injector.wait(Duration::from_secs(2));
+        match injector.wait_for_leader(LEADS_WITHIN) {
+            Some(leader) if leader == member => return true,
+            Some(leader) if injector.block_on(injector.probe.transfer_leader(leader, &name)) => return true,
+            Some(_) | None => {}
+        }
+    }
+    false
 }
 
 /// A replica may refuse a damaged disk. Then an operator gives it an empty one, and so does this function.
@@ -244,7 +284,7 @@ fn extent(cluster: &Cluster, member: Member) -> Result<Option<(u64, u64)>> {
 }
 
 /// The file that contains a position of the log, and the offset in it.
-fn open_holding(cluster: &Cluster, member: Member, position: u64) -> Result<(std::fs::File, u64)> {
+pub(super) fn open_holding(cluster: &Cluster, member: Member, position: u64) -> Result<(std::fs::File, u64)> {
     let segment_bytes = cluster.settings.segment_bytes;
     let start = position - position % segment_bytes;
     let path = cluster.commit_log(member).join(format!("{start:020}"));
@@ -260,6 +300,6 @@ fn remove(path: &Path) -> Result<()> {
     Ok(())
 }
 
-fn failed(path: &Path, source: std::io::Error) -> Error {
+pub(super) fn failed(path: &Path, source: std::io::Error) -> Error {
     Error::File { doing: "damaging", path: path.to_owned(), source }
 }

@@ -7,6 +7,7 @@ use workloads::Dice;
 use super::act::{Struck, Undo};
 use super::injector::{Injector, MASTER};
 use super::targets::{Scene, pick};
+use crate::cluster::Retention;
 use crate::error::Result;
 use crate::schedule::Target;
 
@@ -70,8 +71,8 @@ pub(super) fn found(injector: &Injector, dice: &mut Dice) -> Result<Struck> {
 
 /// Stops a follower, and lets the others delete old files.
 pub(super) fn retention_lag(injector: &Injector, scene: &Scene, dice: &mut Dice) -> Result<Struck> {
-    if !injector.cluster.settings.retention {
-        return Ok(Struck::skipped("the run keeps everything"));
+    if injector.cluster.settings.retention != Retention::AtOnce {
+        return Ok(Struck::skipped("no file expires in this run"));
     }
     let Ok(followers) = pick(Target::Follower, scene, dice) else {
         return Ok(Struck::skipped("there is no follower"));
@@ -95,7 +96,7 @@ pub(super) fn retention_lag(injector: &Injector, scene: &Scene, dice: &mut Dice)
 }
 
 /// The first position that a replica's files hold.
-fn first_kept(injector: &Injector, member: u32) -> u64 {
+pub(super) fn first_kept(injector: &Injector, member: u32) -> u64 {
     let names = std::fs::read_dir(injector.cluster.commit_log(member)).into_iter().flatten();
     let starts = names.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     starts.min().unwrap_or(0)

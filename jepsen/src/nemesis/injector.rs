@@ -1,5 +1,6 @@
 //! Carries out the plan: causes each fault, waits, heals it, and notes servers that end by themselves.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use workloads::Dice;
+use workloads::check::Finding;
 use workloads::history::{Answer, Call, Ended, Event, FaultNote, FaultPhase, Recorder};
 use workloads::view::{Member, Probe, Role};
 
 use super::act::{Struck, Undo};
 use super::targets::{NO_LEADER, Scene, pick};
-use super::{damage, group, power, process, refusal, split, take_over};
+use super::{damage, group, majority, power, process, refusal, split, take_over};
 use crate::cluster::{Cluster, files};
 use crate::error::Result;
 use crate::schedule::{FaultKind, FaultPlan, Step, Target};
@@ -56,6 +58,8 @@ pub struct Injector {
     recorder: Recorder,
     stop: StopSign,
     report: Report,
+    /// The findings of faults that demand something while they last.
+    findings: RefCell<Vec<Finding>>,
 }
 
 /// The current faults, for the progress line.
@@ -96,7 +100,15 @@ impl Injector {
         recorder: Recorder,
         stop: StopSign,
     ) -> Self {
-        Self { cluster, probe, runtime, recorder, stop, report: Report::default() }
+        Self {
+            cluster,
+            probe,
+            runtime,
+            recorder,
+            stop,
+            report: Report::default(),
+            findings: RefCell::default(),
+        }
     }
 
     /// What the progress line reads.
@@ -105,14 +117,18 @@ impl Injector {
     }
 
     /// Carries out the plan, then waits until `time` is over; heals everything, whatever happened. Blocking.
-    pub fn run(&self, plan: &FaultPlan, time: Duration) -> Result<()> {
+    pub fn run(&self, plan: &FaultPlan, time: Duration) -> Result<Vec<Finding>> {
         let mut active = Vec::new();
         let outcome = self.walk(plan, time, &mut active);
         for fault in active {
             self.heal(fault)?;
         }
         self.cluster.heal_all()?;
-        outcome
+        outcome.map(|()| self.findings.take())
+    }
+
+    pub(super) fn add_finding(&self, finding: Finding) {
+        self.findings.borrow_mut().push(finding);
     }
 
     fn walk(&self, plan: &FaultPlan, time: Duration, active: &mut Vec<Active>) -> Result<()> {
@@ -204,6 +220,7 @@ impl Injector {
             FaultKind::Replace => group::replace(self, &scene, dice),
             FaultKind::Move => Ok(group::move_site(self, &scene, dice)),
             FaultKind::RetentionLag => group::retention_lag(self, &scene, dice),
+            FaultKind::OnlyMajority => majority::leave_a_majority(self, &scene, dice),
             FaultKind::Found => group::found(self, dice),
             FaultKind::TakeOver { has_rival } => take_over::take_over(self, has_rival, dice),
         }

@@ -8,6 +8,7 @@ mod act;
 mod damage;
 mod group;
 mod injector;
+mod majority;
 mod power;
 mod process;
 mod refusal;

@@ -72,7 +72,7 @@ fn full(injector: &Injector, member: Member) -> Result<Struck> {
     }
     let disk = injector.cluster.store(member);
     let ballast = disk.join("ballast");
-    let mut left = available(&disk)?;
+    let mut left = space(&disk, "avail")?;
     // One file is not enough: the file system frees the blocks of its own tables in steps.
     for part in 0..4 {
         let bytes = left.saturating_sub(64 << 10).to_string();
@@ -80,7 +80,7 @@ fn full(injector: &Injector, member: Member) -> Result<Struck> {
         if left > 1 << 20 {
             let _ = tool::run(&["fallocate", "-l", &bytes, &file]);
         }
-        left = available(&disk)?;
+        left = space(&disk, "avail")?;
     }
     let files = (0..4).map(|part| format!("{}{part}", ballast.display()).into()).collect();
     let undo = Undo { ballast: files, start: vec![member], ..Undo::default() };
@@ -91,7 +91,8 @@ fn full(injector: &Injector, member: Member) -> Result<Struck> {
     Ok(Struck::installed(vec![member], what, undo))
 }
 
-fn available(disk: &Path) -> Result<u64> {
-    let answer = tool::run(&["df", "--output=avail", "-B1", &disk.display().to_string()])?;
+/// A column of `df`, in bytes.
+pub(super) fn space(disk: &Path, column: &str) -> Result<u64> {
+    let answer = tool::run(&["df", &format!("--output={column}"), "-B1", &disk.display().to_string()])?;
     Ok(answer.lines().nth(1).and_then(|line| line.trim().parse().ok()).unwrap_or(0))
 }

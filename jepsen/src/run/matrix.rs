@@ -46,7 +46,7 @@ const NIGHTLY: &[Row] = &[
     (Mode::Raft, Kind::Log, "reset-storm,half-open,thin-links", 300, 1_000),
     (Mode::Raft, Kind::Log, "power-one,power-leader,power-two,power-all", 300, 1_000),
     (Mode::Raft, Kind::Log, "power-all", 300, 10_000),
-    (Mode::Raft, Kind::Log, "wipe-follower,stale-follower", 300, 1_000),
+    (Mode::Raft, Kind::Log, "wipe-follower,unmount-follower,stale-follower", 300, 1_000),
     (Mode::Raft, Kind::Log, "bitflip-follower,truncate-follower", 300, 1_000),
     (Mode::Raft, Kind::Log, "unreadable-follower", 300, 1_000),
     (Mode::Raft, Kind::Log, "fsync-eio-leader,fsync-eio-follower", 300, 1_000),
@@ -80,6 +80,7 @@ const NIGHTLY: &[Row] = &[
     (Mode::AsyncMaster, Kind::Log, "kill-leader,kill-follower", 300, 1_000),
     (Mode::AsyncMaster, Kind::Log, "power-leader", 300, 1_000),
     (Mode::SyncMaster, Kind::Log, "kill-leader,kill-follower", 300, 1_000),
+    (Mode::Raft, Kind::Log, "only-a-majority", 300, 200),
 ];
 
 /// Runs a matrix. `like` has the settings that the rows leave open. Rows can be chosen by a part of their name, and can get another length.

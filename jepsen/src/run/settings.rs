@@ -8,6 +8,7 @@ use workloads::check::loss::Promise;
 use workloads::view::Mode;
 use workloads::workload::Kind;
 
+use crate::cluster::Retention;
 use crate::error::{Error, Result};
 use crate::schedule::{FaultKind, FaultPlan, Rhythm, Target};
 
@@ -154,9 +155,13 @@ impl TestSettings {
         if loses { Promise::MayLoseLast { window_ms: FLUSH_WINDOW_MS } } else { Promise::KeepsAll }
     }
 
-    /// Whether old files are deleted in this run.
-    pub fn retention(&self) -> bool {
-        self.nemesis.kinds().contains(&FaultKind::RetentionLag)
+    /// When old files are deleted in this run.
+    pub fn retention(&self) -> Retention {
+        match self.nemesis.kinds() {
+            kinds if kinds.contains(&FaultKind::OnlyMajority) => Retention::ByDisk,
+            kinds if kinds.contains(&FaultKind::RetentionLag) => Retention::AtOnce,
+            _ => Retention::KeepsAll,
+        }
     }
 
     /// Whether brokers are upgraded or rolled back in this run.
@@ -181,7 +186,7 @@ impl TestSettings {
     pub fn segment_bytes(&self) -> u64 {
         match self.mode {
             Mode::AsyncMaster | Mode::SyncMaster => self.written_max().next_power_of_two().max(16 << 20),
-            _ if self.retention() => 8 << 20,
+            _ if self.retention() != Retention::KeepsAll => 8 << 20,
             _ => 16 << 20,
         }
     }

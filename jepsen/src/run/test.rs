@@ -21,7 +21,7 @@ use workloads::workload::{Field, Run, Workload, observe};
 use super::build::check_kind;
 use super::outages::outages;
 use super::settings::TestSettings;
-use crate::cluster::{Cluster, Image, Settings, files};
+use crate::cluster::{Cluster, Image, Retention, Settings, files};
 use crate::error::{Error, Result};
 use crate::nemesis::{Injector, Report, StopSign};
 use crate::net::Namespaces;
@@ -49,6 +49,8 @@ struct Remains {
     drains: Vec<Drain>,
     digests: Vec<ReplicaDigest>,
     logs: Vec<ServerLog>,
+    /// What the faults have found while they lasted.
+    findings: Vec<Finding>,
     /// Reasons why something could not be checked.
     doubts: Vec<String>,
 }
@@ -94,10 +96,10 @@ async fn lead(
     }
     let probe = Probe::new(view);
     let injector = Injector::new(cluster.clone(), probe, Handle::current(), recorder.clone(), stop.clone());
-    inject(settings, &field, injector, stop).await?;
+    let findings = inject(settings, &field, injector, stop).await?;
     settle(&field, stop).await?;
     let _ = lanes_stop.send(true);
-    let mut remains = Remains { doubts: end(lanes).await, ..Remains::default() };
+    let mut remains = Remains { findings, doubts: end(lanes).await, ..Remains::default() };
     match workload.drain(&field).await {
         Ok(drains) => remains.drains = drains,
         Err(why) => remains.doubts.push(format!("the drain failed: {why}")),
@@ -165,21 +167,25 @@ async fn wait_until_it_serves(
 }
 
 /// The main phase: faults on their own thread, progress here.
-async fn inject(settings: &TestSettings, field: &Field, injector: Injector, stop: &StopSign) -> Result<()> {
+async fn inject(
+    settings: &TestSettings,
+    field: &Field,
+    injector: Injector,
+    stop: &StopSign,
+) -> Result<Vec<Finding>> {
     let plan = settings.nemesis.plan(settings.time, settings.seed);
     let mut progress = Progress::new(field.tally.clone(), injector.report(), settings.time);
     let time = settings.time;
     let mut injecting = tokio::task::spawn_blocking(move || injector.run(&plan, time));
-    loop {
+    let findings = loop {
         tokio::select! {
             ended = &mut injecting => {
-                ended.map_err(|_| Error::Usage("the fault injector panicked".to_owned()))??;
-                break;
+                break ended.map_err(|_| Error::Usage("the fault injector panicked".to_owned()))??;
             }
             () = tokio::time::sleep(Duration::from_millis(500)) => progress.tick(),
         }
-    }
-    if stop.is_raised() { Err(Error::Interrupted) } else { Ok(()) }
+    };
+    if stop.is_raised() { Err(Error::Interrupted) } else { Ok(findings) }
 }
 
 /// Lets lanes continue until an operation that began after the last fault has succeeded, and a little longer.
@@ -261,6 +267,7 @@ fn judge(
     let mut findings = workload.check(run);
     let (availability, finding) = check::availability::check(&operations, &faults);
     findings.push(finding);
+    findings.extend(remains.findings);
     findings.extend(of_the_mode(settings, &operations, &faults));
     findings.push(check::coverage::check(&settings.nemesis.demanded(), &faults));
     findings.push(check::replicas::check(&remains.digests));
@@ -291,7 +298,7 @@ fn finished<'a>(
         incidents: Incidents::new(settings.mode, faults, outages(settings.mode, operations, faults)),
         drains,
         promise: settings.promise(),
-        retention: settings.retention(),
+        retention: settings.retention() != Retention::KeepsAll,
         leaves_out: !settings.mode.syncs(),
     }
 }

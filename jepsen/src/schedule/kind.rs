@@ -56,6 +56,8 @@ pub enum Damage {
     Stale,
     /// The directory is empty.
     Wipe,
+    /// The directory is empty for one start, and then returns.
+    Unmount,
     /// One file of the log cannot be read any more: the disk answers EIO.
     Unreadable,
 }
@@ -109,6 +111,8 @@ pub enum FaultKind {
     Move,
     /// The oldest files are deleted while a replica is down and lags.
     RetentionLag,
+    /// Only a majority returns after a power cut, with disks at their limit, and has to serve.
+    OnlyMajority,
     /// A single master becomes the first replica of a group, and replicas are killed while the others copy its store.
     Found,
     /// All replicas are killed, one takes the group over, and the others return with their old stores.
@@ -143,6 +147,7 @@ const TABLE: &[(&str, FaultKind, bool)] = &[
     ("power-two", FaultKind::PowerCut(Target::Majority), true),
     ("power-all", FaultKind::PowerCut(Target::All), true),
     ("wipe-follower", FaultKind::Disk(Damage::Wipe), false),
+    ("unmount-follower", FaultKind::Disk(Damage::Unmount), false),
     ("bitflip-follower", FaultKind::Disk(Damage::BitFlip), false),
     ("truncate-follower", FaultKind::Disk(Damage::Truncate), false),
     ("stale-follower", FaultKind::Disk(Damage::Stale), false),
@@ -161,6 +166,7 @@ const TABLE: &[(&str, FaultKind, bool)] = &[
     ("replace-replica", FaultKind::Replace, false),
     ("move-site", FaultKind::Move, false),
     ("retention-lag", FaultKind::RetentionLag, false),
+    ("only-a-majority", FaultKind::OnlyMajority, false),
     ("found-group", FaultKind::Found, false),
     ("take-over", FaultKind::TakeOver { has_rival: false }, false),
     ("two-take-overs", FaultKind::TakeOver { has_rival: true }, false),
@@ -189,7 +195,13 @@ impl FaultKind {
 
     /// Whether the store needs its own image.
     pub fn wants_image(self) -> bool {
-        matches!(self, Self::PowerCut(_) | Self::Refuse(Refusal::Full, _) | Self::Disk(Damage::Unreadable))
+        matches!(
+            self,
+            Self::PowerCut(_)
+                | Self::Refuse(Refusal::Full, _)
+                | Self::Disk(Damage::Unreadable)
+                | Self::OnlyMajority
+        )
     }
 
     /// Whether the design allows a process to end by itself during this fault.
@@ -208,6 +220,7 @@ impl FaultKind {
                 | Self::Links(_)
                 | Self::RollingRestart
                 | Self::RollTo(_)
+                | Self::OnlyMajority
                 | Self::TakeOver { .. }
         )
     }
@@ -220,6 +233,7 @@ impl FaultKind {
             | Self::Replace
             | Self::Move
             | Self::Found
+            | Self::OnlyMajority
             | Self::TakeOver { .. } => 0,
             Self::Kill(_) | Self::PowerCut(_) | Self::Stop(_) => interval_ms / 2,
             _ => interval_ms,
