@@ -31,6 +31,10 @@ const MASTER_ID: i64 = 0;
 /// What every restore and take-over says about consumers (docs/adr/0069).
 pub(crate) const OWN_OFFSETS: &str = "Consumers that keep their own offsets (broadcasting and pull consumers) can skip new messages: \
      stop them now, and start them without those offsets before producers send again.";
+/// A take-over cannot tell a closed link from a lost site.
+const DRILL: &str = "The old group stops when it hears of this. A safe drill uses a copy of the store, with dLegerPeers and a name \
+     server of its own: see docs/second-site.md. If this was a drill on the real store, undo it before the sites can reach each \
+     other: stop every broker of this site, move their stores away, and run mqadmin forgetBroker -b with each broker name.";
 
 /// The options of the command.
 #[derive(Debug, Clone, Copy, Default)]
@@ -117,6 +121,7 @@ pub(crate) fn run(
     }
     if !options.rescue {
         say(OWN_OFFSETS);
+        say(DRILL);
         say(&format!(
             "Start this broker. Move the stores of the other replicas of {} away, and add them: mqadmin addReplica",
             names.join(", ")
@@ -275,7 +280,7 @@ pub(crate) fn describe(start: &Start, Outcome { recovered, known }: &Outcome) ->
     for (server, KnownGroup { identity: theirs, committed, .. }) in known {
         if theirs.differs_from(identity) && identity.restored_in <= theirs.generation {
             lines.push(format!(
-                "Name server {server} knows the name as that of {theirs}: run mqadmin forgetBroker -b {name}"
+                "Name server {server} knows the name as that of {theirs}: stop that group. If it keeps the name, run mqadmin forgetBroker -b {name}"
             ));
         } else if committed.index >= entries {
             lines.push(format!(

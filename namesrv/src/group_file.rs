@@ -54,7 +54,7 @@ impl GroupFile {
         keep(&*self.disk, path, &text)
     }
 
-    /// Gives the groups of the file their time to register, in which no restore or import replaces them.
+    /// Gives the groups of the file their time to register, in which no other group replaces them.
     pub(crate) async fn await_groups(self: Arc<Self>) {
         tokio::time::sleep(REGISTERED_WITHIN).await;
         self.groups.lock().stop_waiting();

@@ -1,22 +1,23 @@
-//! The Raft group of each broker name, and how far it has committed (docs/adr/0071). Pure.
+//! The Raft group of each broker name, and how far it has committed (docs/adr/0071, 0077). Pure. `KnownGroup::judge` decides on a
+//! claim, and this file keeps the facts for it.
 //!
-//! Always true: only the process that has id 0 of a name, or a replica of a later generation, changes what is known of it.
+//! Always true: only the process that has id 0 of a name, or one that replaces the group, changes its identity or its last entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_rules::{Claim, GroupIdentity, KnownGroup, Mark, Objection};
+use raft_rules::{Claim, GroupIdentity, KnownGroup, Mark, Objection, Verdict};
 use serde::{Deserialize, Serialize};
 
 use crate::route_table::{ADDRESSES_MAX, MASTER_ID, RouteTable};
 
-/// How many refused imports and restores are remembered for a broker name.
-const RIVALS_MAX: usize = 16;
+/// How many refused groups are remembered for a broker name.
+const RIVALS_MAX: usize = 64;
 
-/// The groups by broker name. The file has the same form.
+/// The groups by broker name, which is also the form of the file.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct KnownGroups(BTreeMap<String, Entry>);
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
     #[serde(flatten)]
     identity: GroupIdentity,
@@ -24,18 +25,33 @@ struct Entry {
     /// Such an entry stays until a leader takes the name: replicas that were stopped meanwhile learn from it what they lack.
     #[serde(default)]
     is_forgotten: bool,
-    /// The addresses that have registered as replicas of this group.
+    /// The replicas of this group by address.
+    #[serde(default)]
+    replicas: BTreeMap<String, Replica>,
+    #[serde(default, rename = "outlived")]
+    rivals: Rivals,
+}
+
+/// What a replica has said since the name server's start. The file has only its address.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Replica {
+    /// Until it has, or its time for that is over, it may be serving.
     #[serde(skip)]
-    replicas: BTreeSet<String>,
-    /// Whether `replicas` is complete. It is not after a start, while they may be about to register again.
+    has_registered: bool,
+    /// Whether it leads a majority.
     #[serde(skip)]
-    is_listed: bool,
-    /// The imports and restores that were refused since the leader's last report, by generation. The group may be dead, and still listed.
+    leads: bool,
+}
+
+/// The other groups that were refused, such as drills and test systems.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+struct Rivals {
+    /// Since the leader's last report. That leader may be dead, and still registered.
     #[serde(skip)]
-    rivals: BTreeSet<u64>,
-    /// Those after which the leader has reported again. They stay refused, also while the group or this name server restarts.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    outlived: BTreeSet<u64>,
+    recent: BTreeSet<u64>,
+    /// Before it. They stay refused, also while the group or this name server restarts.
+    barred: BTreeSet<u64>,
 }
 
 /// A replica and what it says of its group.
@@ -46,16 +62,6 @@ pub(crate) struct Claimant<'a> {
     pub(crate) claim: Claim,
 }
 
-/// What a name server makes of a claim.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// The replica belongs to the group that has the name, or the name is free.
-    Belongs,
-    /// It replaces that group or its generation.
-    Replaces,
-    Refused(Objection),
-}
-
 impl KnownGroups {
     /// The group that has a name.
     fn get(&self, table: &RouteTable, name: &str, claim: Claim) -> Option<KnownGroup> {
@@ -64,15 +70,17 @@ impl KnownGroups {
 
     /// The group that has or last had a name, for the replica with this claim.
     pub(crate) fn last(&self, table: &RouteTable, name: &str, claim: Claim) -> Option<KnownGroup> {
-        let Entry { identity, committed, is_forgotten, replicas, is_listed, outlived, .. } =
-            self.0.get(name)?;
+        let entry = self.0.get(name)?;
+        let is_awaited = entry.replicas.values().any(|replica| !replica.has_registered);
+        let registered = entry.replicas.keys().filter(|address| table.has_id(name, address)).count();
+        let master = table.holder(name, MASTER_ID).and_then(|address| entry.replicas.get(address));
+        let is_barred = entry.rivals.barred.contains(&entry.rival_key(claim.identity));
         Some(KnownGroup {
-            identity: *identity,
-            committed: *committed,
-            is_forgotten: *is_forgotten,
-            is_running: !is_listed || replicas.iter().any(|address| table.has_id(name, address)),
-            has_leader: table.holder(name, MASTER_ID).is_some_and(|leader| replicas.contains(leader)),
-            has_outlived: outlived.contains(&claim.identity.restored_in),
+            is_running: is_awaited || registered > 0,
+            has_leader: master.is_some_and(|replica| replica.leads),
+            // Two replicas may be in an election.
+            is_defended: is_awaited || registered > 1 || is_barred,
+            ..entry.record()
         })
     }
 
@@ -83,27 +91,38 @@ impl KnownGroups {
             .collect()
     }
 
-    /// Judges a claim. A request is judged once, before it changes the table: afterwards the claimant itself may be listed at an
-    /// address of the group that it replaces.
-    pub(crate) fn judge(&self, table: &RouteTable, claimant: Claimant<'_>) -> Verdict {
-        let claim = claimant.claim;
-        let Some(known) = self.get(table, claimant.broker_name, claim) else { return Verdict::Belongs };
-        match known.objection(&claim) {
+    /// Judges a claim, and remembers a rival. A request is judged once, before it changes the table.
+    pub(crate) fn judge(&mut self, table: &RouteTable, claimant: Claimant<'_>) -> Verdict {
+        let Claimant { broker_name: name, address, claim } = claimant;
+        if self.0.get(name).is_some_and(|entry| !entry.has_member(claim)) {
+            self.note_outsider(name, address);
+        }
+        let (Some(known), Some(entry)) = (self.get(table, name, claim), self.0.get_mut(name)) else {
+            return Verdict::Belongs;
+        };
+        match known.judge(&claim) {
             // A leader's report can overtake its registration.
-            Some(Objection::Behind { committed })
+            Verdict::Refused(Objection::Behind { committed })
                 if claim.committed.is_some_and(|own| own.term == committed.term)
-                    && leads(table, claimant) =>
+                    && has_id_0(table, claimant) =>
             {
                 Verdict::Belongs
             }
-            Some(objection) => Verdict::Refused(objection),
-            None if known.is_replaced_by(&claim) => Verdict::Replaces,
-            None => Verdict::Belongs,
+            // A single old store is no rival: the others may return too.
+            verdict @ Verdict::Refused(Objection::AnotherGroup { .. }) if known.is_challenged_by(&claim) => {
+                let key = entry.rival_key(claim.identity);
+                let Rivals { recent, barred } = &mut entry.rivals;
+                if recent.len() + barred.len() < RIVALS_MAX && !barred.contains(&key) {
+                    recent.insert(key);
+                }
+                verdict
+            }
+            verdict => verdict,
         }
     }
 
-    /// Notes that the process at this address belongs to no group. An empty replica does not keep a lost group running.
-    pub(crate) fn note_unclaimed(&mut self, name: &str, address: &str) {
+    /// Notes that the process at this address is no replica of the group. An empty store does not keep a lost group running.
+    pub(crate) fn note_outsider(&mut self, name: &str, address: &str) {
         if let Some(entry) = self.0.get_mut(name) {
             entry.replicas.remove(address);
         }
@@ -115,45 +134,39 @@ impl KnownGroups {
         if !table.has_id(name, address) || matches!(verdict, Verdict::Refused(_)) {
             return false;
         }
-        let before = self.get(table, name, claim);
         if self.0.len() >= ADDRESSES_MAX {
             self.0.retain(|_, entry| !entry.is_forgotten);
         }
-        let has_room = before.is_some() || self.0.len() < ADDRESSES_MAX;
-        let counts = has_room && (leads(table, claimant) || verdict == Verdict::Replaces);
-        let mut has_outlived = false;
+        let before = self.0.get(name).filter(|entry| !entry.is_forgotten).cloned();
+        let counts = has_id_0(table, claimant) || verdict == Verdict::Replaces;
+        if before.is_none() && (!counts || self.0.len() >= ADDRESSES_MAX) {
+            return false;
+        }
+        let mut entry = before.clone().unwrap_or_default();
+        if verdict == Verdict::Replaces {
+            entry.replicas.clear();
+            entry.rivals.recent.clear();
+        }
         if counts {
-            let KnownGroup { identity, committed, .. } = before.unwrap_or_default().after(&claim);
-            let entry = self.0.entry(name.to_owned()).or_default();
-            (entry.identity, entry.committed, entry.is_forgotten) = (identity, committed, false);
-            has_outlived = !entry.rivals.is_empty();
-            entry.outlived.append(&mut entry.rivals);
-            entry.outlived.retain(|rival| *rival > identity.generation);
+            KnownGroup { identity: entry.identity, committed: entry.committed, .. } =
+                entry.record().after(&claim);
         }
-        let Some(entry) = self.0.get_mut(name).filter(|entry| !entry.is_forgotten) else { return false };
-        entry.replicas.retain(|address| table.has_id(name, address));
-        entry.replicas.insert(address.to_owned());
-        entry.is_listed = true;
-        has_outlived
-            || before.map(|known| (known.identity, known.committed))
-                != Some((entry.identity, entry.committed))
+        let leads = claim.committed.is_some();
+        if counts && leads {
+            entry.rivals.barred.append(&mut entry.rivals.recent);
+        }
+        entry.replicas.retain(|address, replica| !replica.has_registered || table.has_id(name, address));
+        if entry.has_member(claim) {
+            entry.replicas.insert(address.to_owned(), Replica { has_registered: true, leads });
+        }
+        let is_changed = before.as_ref() != Some(&entry);
+        self.0.insert(name.to_owned(), entry);
+        is_changed
     }
 
-    /// Takes the groups that have not registered since the start for down.
+    /// Takes the replicas that have not registered since the start for down.
     pub(crate) fn stop_waiting(&mut self) {
-        self.0.values_mut().for_each(|entry| entry.is_listed = true);
-    }
-
-    /// Notes a replica that was refused.
-    pub(crate) fn note_refused(&mut self, claimant: Claimant<'_>) {
-        let rival = claimant.claim.identity.restored_in;
-        if let Some(entry) = self.0.get_mut(claimant.broker_name)
-            && rival > entry.identity.generation
-            && !entry.outlived.contains(&rival)
-            && entry.rivals.len() + entry.outlived.len() < RIVALS_MAX
-        {
-            entry.rivals.insert(rival);
-        }
+        self.0.values_mut().for_each(|entry| entry.replicas.retain(|_, replica| replica.has_registered));
     }
 
     /// Returns whether the name was known.
@@ -169,6 +182,24 @@ impl KnownGroups {
     }
 }
 
-fn leads(table: &RouteTable, claimant: Claimant<'_>) -> bool {
+impl Entry {
+    fn record(&self) -> KnownGroup {
+        let Self { identity, committed, is_forgotten, .. } = *self;
+        KnownGroup { identity, committed, is_forgotten, ..KnownGroup::default() }
+    }
+
+    /// Whether the claimant is a replica of this group. A follower that knows no id may be one of a group that was just founded.
+    fn has_member(&self, claim: Claim) -> bool {
+        !self.record().is_another(claim.identity)
+            && (claim.identity.id == self.identity.id || claim.committed.is_some())
+    }
+
+    /// What tells another group from the rest. A restored copy has this group's id.
+    fn rival_key(&self, other: GroupIdentity) -> u64 {
+        if self.record().is_restored_as(other) { other.restored_in } else { other.id }
+    }
+}
+
+fn has_id_0(table: &RouteTable, claimant: Claimant<'_>) -> bool {
     table.holder(claimant.broker_name, MASTER_ID) == Some(claimant.address)
 }

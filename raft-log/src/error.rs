@@ -179,7 +179,9 @@ pub enum GroupError {
         node: u64,
     },
     /// The group may exist elsewhere.
-    #[error("the name servers know a group of this broker name, or have not answered yet")]
+    #[error(
+        "the name servers have not answered yet, or know a group of this broker name: then every member must run"
+    )]
     Witnessed,
     /// A peer did not answer.
     #[error("node {node} at {address} is unreachable: {reason}")]

@@ -39,8 +39,11 @@ pub(super) async fn keep_reporting(parts: &RegistrarParts, client: &RemotingClie
             let within = if claim.is_some() { ANSWER_WITHIN } else { ANSWER_TO_FOUNDER_WITHIN };
             let answer = client.call(server, request, within).await.ok();
             last = answer.as_ref().map(|answer| (claim, now, known_group(answer).is_some()));
+            // The name may be about to pass to this group.
+            let known = answer.as_ref().and_then(known_group).flatten();
+            last.take_if(|_| known.is_some_and(|known| known.is_another(replica.group_identity())));
             match answer.filter(|answer| ResponseCode::Success == answer.code) {
-                Some(answer) => replica.note_known_group(server, known_group(&answer).flatten()),
+                Some(_) => replica.note_known_group(server, known),
                 None => replica.note_silent_name_server(server),
             }
         }

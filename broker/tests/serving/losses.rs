@@ -16,14 +16,14 @@ use crate::support::{
 };
 use crate::trio::{Trio, free_port};
 
-async fn send(client: &Client, count: usize, body: &str) {
+pub async fn send(client: &Client, count: usize, body: &str) {
     for _ in 0..count {
         client.send("TopicA", 0, body, "").await;
     }
 }
 
 /// Pulls from this offset to the end of the queue, as clients do, and counts the messages "new".
-async fn new_from(client: &Client, group: &str, mut offset: i64) -> usize {
+pub async fn new_from(client: &Client, group: &str, mut offset: i64) -> usize {
     let mut count = 0;
     loop {
         let pulled = client.pull(group, "TopicA", 0, offset).await;

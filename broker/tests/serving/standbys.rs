@@ -32,7 +32,7 @@ pub async fn with_standbys(count: usize) -> Trio {
     trio
 }
 
-async fn update(trio: &Trio, node: usize, address: Option<String>, standby: bool) -> Result<(), String> {
+pub async fn update(trio: &Trio, node: usize, address: Option<String>, standby: bool) -> Result<(), String> {
     let header = RaftUpdateReplicaRequestHeader {
         node: format!("n{node}").into(),
         address: address.map(Into::into),

@@ -164,6 +164,12 @@ impl Trio {
         &self.disks[number]
     }
 
+    /// Gives a stopped replica another disk, and returns the one that it had.
+    pub fn mount(&mut self, number: usize, disk: Arc<MemDisk>) -> Arc<MemDisk> {
+        assert!(self.replicas[number].is_none(), "it must not run");
+        std::mem::replace(&mut self.disks[number], disk)
+    }
+
     /// Sets the wall clock of a simulated replica forwards, or back with a negative number.
     pub fn set_clock_forward(&self, number: usize, ms: i64) {
         let Environment::Simulated { runtimes, .. } = &self.place else {

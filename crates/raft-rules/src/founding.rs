@@ -40,7 +40,7 @@ pub enum NotFounded {
     Absent(usize),
     /// Only so many members answer.
     TooFew(usize),
-    /// The name servers know a group of this name, or have yet to answer.
+    /// The name servers have yet to answer, or know a group whose messages an absent member may have.
     Witnessed,
 }
 
@@ -60,7 +60,25 @@ pub fn may_found(members: &[Founder], bootstrap: Bootstrap, witness: Witness) ->
     match (bootstrap, members.iter().position(|member| *member != Founder::Ready)) {
         (Bootstrap::Everybody, Some(at)) => Err(NotFounded::Absent(at)),
         _ if present <= members.len() / 2 => Err(NotFounded::TooFew(present)),
-        _ if witness != Witness::Nothing => Err(NotFounded::Witnessed),
+        _ if witness == Witness::Awaited => Err(NotFounded::Witnessed),
+        (_, Some(_)) if witness != Witness::Nothing => Err(NotFounded::Witnessed),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_known_name_is_founded_again_only_by_all_of_its_members() {
+        let found = |members: &[Founder], witness| may_found(members, Bootstrap::Majority, witness);
+        let two = [Founder::Ready, Founder::Ready, Founder::Absent { had_data: false }];
+        assert_eq!(found(&two, Witness::Nothing), Ok(()));
+        assert_eq!(found(&two, Witness::Taken), Err(NotFounded::Witnessed));
+        for all in [&[Founder::Ready][..], &[Founder::Ready; 3]] {
+            assert_eq!(found(all, Witness::Taken), Ok(()));
+            assert_eq!(found(all, Witness::Awaited), Err(NotFounded::Witnessed));
+        }
     }
 }

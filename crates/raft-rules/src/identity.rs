@@ -27,6 +27,12 @@ pub struct GroupIdentity {
 }
 
 impl GroupIdentity {
+    /// The identity of a new group. It has the generation that the name servers know under its name, so that it neither supersedes
+    /// the group before it, nor is superseded by it.
+    pub fn founded(known_generation: u64, random: u64) -> Self {
+        Self { generation: known_generation, ..Self::default() }.with_id(random)
+    }
+
     /// The same with an id, unless it has one.
     pub fn with_id(self, random: u64) -> Self {
         if self.id == 0 { Self { id: random.max(1), ..self } } else { self }

@@ -32,10 +32,22 @@ pub struct KnownGroup {
     pub is_running: bool,
     /// Whether its leader is.
     pub has_leader: bool,
-    /// Whether its leader has gone on after the name server refused the group of the replica that asks.
-    pub has_outlived: bool,
+    /// Whether it keeps the name from the group of the replica that asks: it may be serving, or has run beside that group.
+    #[serde(rename = "hasOutlived")]
+    pub is_defended: bool,
     /// Whether an operator has given the group up. It keeps no replica out, and only tells one what was lost.
     pub is_forgotten: bool,
+}
+
+/// What a name server makes of a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The replica belongs to the group that has the name.
+    Belongs,
+    /// It replaces that group or its generation.
+    Replaces,
+    /// It may not have the name.
+    Refused(Objection),
 }
 
 /// Why a name server refuses a replica. The texts continue "the name server …".
@@ -89,42 +101,81 @@ pub enum Witness {
     Awaited,
     /// They know nothing of it, or cannot be reached.
     Nothing,
+    /// They know a group of this name, and the replica has applied nothing of any group.
+    Taken,
     /// The group has committed this entry.
     Saw(Mark),
 }
 
 impl KnownGroup {
-    /// Why a replica with this claim may not have the name.
-    pub fn objection(&self, claim: &Claim) -> Option<Objection> {
+    /// Judges a claim to the name.
+    pub fn judge(&self, claim: &Claim) -> Verdict {
         let (known, claimed) = (self.identity, claim.identity);
         if self.is_another(claimed) {
-            // An import or a restore replaces a group that is down. Beside one that runs, it is a drill.
-            let is_replacement =
-                claimed.restored_in > known.generation && !self.is_running && !self.has_outlived;
-            return (!is_replacement).then_some(Objection::AnotherGroup { known, claimed });
+            return if self.is_challenged_by(claim) && self.yields_to(claimed) {
+                Verdict::Replaces
+            } else {
+                Verdict::Refused(Objection::AnotherGroup { known, claimed })
+            };
         }
         if claimed.is_retired_by(known.generation) {
-            return Some(Objection::Superseded { known: known.generation, claimed: claimed.generation });
+            return Verdict::Refused(Objection::Superseded {
+                known: known.generation,
+                claimed: claimed.generation,
+            });
         }
-        let (committed, own) = (self.mark_for(claimed)?, claim.committed?);
-        let is_behind = own < committed || (own.term > committed.term && claim.began <= committed.index);
-        is_behind.then_some(Objection::Behind { committed })
+        match self.mark_for(claimed).zip(claim.committed) {
+            Some((committed, own))
+                if own < committed || (own.term > committed.term && claim.began <= committed.index) =>
+            {
+                Verdict::Refused(Objection::Behind { committed })
+            }
+            _ if known.is_retired_by(claimed.generation) => Verdict::Replaces,
+            _ => Verdict::Belongs,
+        }
+    }
+
+    /// Why a replica with this claim may not have the name.
+    pub fn objection(&self, claim: &Claim) -> Option<Objection> {
+        match self.judge(claim) {
+            Verdict::Refused(objection) => Some(objection),
+            Verdict::Belongs | Verdict::Replaces => None,
+        }
     }
 
     /// Whether the identity is that of another group, or of a copy of this one.
-    fn is_another(&self, identity: GroupIdentity) -> bool {
-        self.identity.differs_from(identity) || identity.restored_in > self.identity.generation
+    pub fn is_another(&self, identity: GroupIdentity) -> bool {
+        self.identity.differs_from(identity) || self.is_restored_as(identity)
     }
 
-    /// Whether a claim without an objection replaces this group or its generation.
-    pub fn is_replaced_by(&self, claim: &Claim) -> bool {
-        self.identity.is_retired_by(claim.identity.generation)
+    /// Whether the identity began with a restore or an import that came after this group's generation.
+    pub fn is_restored_as(&self, identity: GroupIdentity) -> bool {
+        identity.restored_in > self.identity.generation
+    }
+
+    /// Whether the claim of another group asks for the name. A store without a majority does not, unless an operator has restored it.
+    pub fn is_challenged_by(&self, claim: &Claim) -> bool {
+        claim.committed.is_some() || self.is_restored_as(claim.identity)
+    }
+
+    /// Whether another group gets the name once it has a leader. A restore beside any running replica is a drill.
+    fn yields_to(&self, other: GroupIdentity) -> bool {
+        let is_drill = self.is_running && self.is_restored_as(other);
+        !self.has_leader && !self.is_defended && !is_drill && other.generation >= self.identity.generation
     }
 
     /// What is known after a claim without an objection.
     pub fn after(&self, claim: &Claim) -> Self {
-        let committed = self.mark_for(claim.identity).max(claim.committed).unwrap_or_default();
-        Self { identity: self.identity.or_later(claim.identity), committed, ..*self }
+        let claimed = claim.identity;
+        let committed = self.mark_for(claimed).max(claim.committed).unwrap_or_default();
+        let identity = if self.is_another(claimed) { claimed } else { self.identity.or_later(claimed) };
+        Self { identity, committed, ..*self }
+    }
+
+    /// Whether this record still counts for a member with that identity when its name server has fallen silent. A later generation
+    /// that was last seen without a leader may have been a drill, and no command reaches that name server.
+    pub fn outlasts_silence(&self, identity: GroupIdentity) -> bool {
+        !self.is_another(identity) && (self.has_leader || !identity.is_retired_by(self.identity.generation))
     }
 
     /// Whether a log of this group with that identity and end lacks entries that consumers may have read.
@@ -153,12 +204,24 @@ impl KnownGroup {
 
     /// The objection for which a leader stops serving, and the position of the name server that has it.
     ///
-    /// One name server's word on the leader's own group counts, because the others may have missed something. One that knows another
-    /// group counts only if none knows this one: it may have lost its disk, or have missed a `forgetBroker`.
+    /// One name server's word on the leader's own group counts, because the others may have missed something. The record of another
+    /// group says nothing about this one's messages.
     pub fn suspension(all: &[Self], claim: &Claim) -> Option<(usize, Objection)> {
-        let is_known = all.iter().any(|known| !known.is_another(claim.identity));
-        let counts = |(_, known): &(usize, &Self)| !is_known || !known.is_another(claim.identity);
-        all.iter().enumerate().filter(counts).find_map(|(at, known)| Some((at, known.objection(claim)?)))
+        let is_own = |(_, known): &(usize, &Self)| !known.is_another(claim.identity);
+        all.iter().enumerate().filter(is_own).find_map(|(at, known)| Some((at, known.objection(claim)?)))
+    }
+
+    /// The other group that has the name, and the position of its name server, unless some name server knows the claimant's.
+    pub fn rival(all: &[Self], claim: &Claim) -> Option<(usize, Objection)> {
+        let (known, claimed) = (all.first()?.identity, claim.identity);
+        all.iter()
+            .all(|known| known.is_another(claimed))
+            .then_some((0, Objection::AnotherGroup { known, claimed }))
+    }
+
+    /// Whether every name server keeps the name for another group, so that no route would lead to a leader with this identity.
+    pub fn keep_out(all: &[Self], identity: GroupIdentity) -> bool {
+        !all.is_empty() && all.iter().all(|known| known.is_another(identity) && !known.yields_to(identity))
     }
 
     /// Whether a leader with this identity is refused, and another member may not be: it can have other name servers, or know the
@@ -166,9 +229,8 @@ impl KnownGroup {
     ///
     /// A later generation supersedes all members. One that has not heard of it yet would acknowledge messages.
     pub fn refuses_only(all: &[Self], identity: GroupIdentity) -> bool {
-        Self::suspension(all, &Claim { identity, ..Claim::default() }).is_some_and(|(_, objection)| {
-            identity.id == 0 || !matches!(objection, Objection::Superseded { .. })
-        })
+        Self::keep_out(all, identity)
+            || (identity.id == 0 && Self::suspension(all, &Claim { identity, ..Claim::default() }).is_some())
     }
 }
 
@@ -191,7 +253,7 @@ mod tests {
     #[test]
     fn another_group_an_older_generation_and_a_leader_that_is_behind_are_refused() {
         let current = group(1).taken_over(0, 10, 0);
-        let known = known(leader(current, 3, 20));
+        let known = KnownGroup { has_leader: true, ..known(leader(current, 3, 20)) };
         let refuses = |claim| known.objection(&claim);
         assert_eq!(refuses(leader(current, 4, 21)), None);
         assert_eq!(refuses(Claim { identity: current, ..Claim::default() }), None);
@@ -204,6 +266,28 @@ mod tests {
         assert!(matches!(refuses(leader(group(0), 9, 99)), Some(Objection::Superseded { .. })));
         let stranger = group(2).taken_over(0, 99, 0);
         assert!(matches!(refuses(leader(stranger, 9, 99)), Some(Objection::AnotherGroup { .. })));
+    }
+
+    #[test]
+    fn a_group_that_is_down_yields_to_the_leader_of_another_one_unless_it_has_replaced_that_on_purpose() {
+        let old = leader(group(1).taken_over(0, 10, 0).restored().after_loss(), 3, 20);
+        let new = leader(GroupIdentity::founded(old.identity.generation, 2), 1, 1);
+        for (before, claim) in [(known(old), new), (known(new), old)] {
+            assert_eq!(before.judge(&claim), Verdict::Replaces);
+            assert_eq!(before.after(&claim), known(claim));
+            assert!(before.objection(&Claim { committed: None, ..claim }).is_some());
+            assert!(KnownGroup { is_defended: true, ..before }.objection(&claim).is_some());
+        }
+        assert!(known(old).objection(&leader(group(3), 9, 99)).is_some());
+    }
+
+    #[test]
+    fn a_silent_name_server_still_vouches_for_entries_and_for_a_take_over_that_served() {
+        let later = known(leader(group(1).taken_over(0, 10, 0), 4, 2));
+        assert!(known(leader(group(1), 3, 20)).outlasts_silence(group(1)));
+        assert!(KnownGroup { has_leader: true, ..later }.outlasts_silence(group(1)));
+        assert!(!later.outlasts_silence(group(1)));
+        assert!(!KnownGroup { has_leader: true, ..later }.outlasts_silence(group(2)));
     }
 
     #[test]
@@ -235,7 +319,7 @@ mod tests {
         let running = KnownGroup { is_running: true, ..down };
         assert_eq!(down.objection(&restored), None);
         assert!(running.objection(&restored).is_some());
-        assert!(KnownGroup { has_outlived: true, ..down }.objection(&restored).is_some());
+        assert!(KnownGroup { is_defended: true, ..down }.objection(&restored).is_some());
         let replaced = KnownGroup { is_running: true, ..down.after(&restored) };
         assert_eq!(KnownGroup::suspension(&[running, replaced], &restored), None);
         assert!(KnownGroup::suspension(&[running, replaced], &leader(group(1), 3, 20)).is_some());
@@ -271,7 +355,9 @@ mod tests {
         let (same, other) = (known(claim), known(leader(group(2), 1, 1)));
         let later = known(leader(group(1).taken_over(0, 10, 0), 4, 2));
         assert_eq!(KnownGroup::suspension(&[other, same], &claim), None);
-        assert!(KnownGroup::suspension(&[other], &claim).is_some());
+        assert_eq!(KnownGroup::suspension(&[KnownGroup { has_leader: true, ..other }], &claim), None);
+        assert!(KnownGroup::rival(&[other], &claim).is_some());
+        assert_eq!(KnownGroup::rival(&[other, same], &claim), None);
         assert!(matches!(KnownGroup::suspension(&[same, later], &claim), Some((1, _))));
         assert_eq!(KnownGroup::witness(&[other, same], Some(group(1))), Witness::Saw(same.committed));
         assert_eq!(KnownGroup::witness(&[same, later], None), Witness::Saw(later.committed));

@@ -12,7 +12,7 @@ mod voting_right;
 
 pub use founding::{Bootstrap, Founder, NotFounded, may_found};
 pub use identity::{GroupIdentity, LogEnd, Mark, second_of};
-pub use known_group::{Claim, KnownGroup, Objection, Witness};
+pub use known_group::{Claim, KnownGroup, Objection, Verdict, Witness};
 pub use rejoining::{RejoinStep, Seat};
 pub use take_over::{Survey, Survivor, TakeOverRefused};
 pub use voting_right::{Past, VotingRight};

@@ -16,13 +16,13 @@ use protocol::json::Json;
 use protocol::message::body_crc;
 use protocol::topic::MESSAGE_TYPE;
 use protocol::{RemotingCommand, RequestCode, Text, own_fields};
-use raft_rules::{Claim, Objection};
+use raft_rules::{Claim, Objection, Verdict};
 
 use super::{Answer, Request, success};
 use crate::advertised::Advertised;
 use crate::departures::Departure;
 use crate::error::{Refusal, shown};
-use crate::known_groups::{Claimant, Verdict};
+use crate::known_groups::Claimant;
 use crate::kv_config::ORDER_TOPIC_CONFIG;
 use crate::registration::{Master, Registered, Registration};
 use crate::route_table::{BrokerAddress, MASTER_ID, Queues, RouteTable};
@@ -70,7 +70,7 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>) -> Answer {
     if matches!(registered, Registered::Accepted { .. }) {
         match judged {
             Some((claimant, verdict)) => note_claim(state, &table, claimant, verdict),
-            None => state.group_file.groups.lock().note_unclaimed(&header.broker_name, &header.broker_addr),
+            None => state.group_file.groups.lock().note_outsider(&header.broker_name, &header.broker_addr),
         }
     }
     drop(table);
@@ -125,7 +125,7 @@ fn note_claim(state: &State, table: &RouteTable, claimant: Claimant<'_>, verdict
     }
 }
 
-/// The answer to a replica that may not have the id it asks for. A later generation removes the earlier one from the routes.
+/// The answer to a replica that may not have the id it asks for. A group that gets the name removes the one before from the routes.
 fn enforce(
     state: &State,
     table: &mut RouteTable,
@@ -149,7 +149,6 @@ fn enforce(
             Some(Ok(registered_answer(state, None)))
         }
         Verdict::Refused(objection) => {
-            state.group_file.groups.lock().note_refused(claimant);
             if table.has_id(name, address) {
                 state.after_removal(&table.unregister(&new.broker), Departure::Unregistered);
             }
@@ -278,7 +277,10 @@ pub(super) fn query_data_version(state: &State, command: &RemotingCommand) -> An
         let claimant = claimant(command, &header.broker_name, &header.broker_addr);
         if let Some(claimant) = claimant {
             let verdict = state.group_file.groups.lock().judge(&table, claimant);
-            note_claim(state, &table, claimant, verdict);
+            // The name passes only with a registration, which also replaces the routes.
+            if verdict == Verdict::Belongs {
+                note_claim(state, &table, claimant, verdict);
+            }
         }
         let claim = claimant.map(|claimant| claimant.claim).unwrap_or_default();
         let group = state.group_file.groups.lock().last(&table, &header.broker_name, claim);

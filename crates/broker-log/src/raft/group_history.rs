@@ -43,6 +43,11 @@ impl GroupHistory {
         self.speeds.bytes_per_second.get(&node).copied().unwrap_or_default()
     }
 
+    /// Whether this replica has led or followed since its start.
+    pub(super) fn has_had_leader(&self) -> bool {
+        self.led_term.is_some()
+    }
+
     /// Notes the current leadership.
     pub(super) fn note_leadership(&mut self, leadership: &Leadership, now: Instant, now_ms: i64) {
         match leadership {

@@ -14,6 +14,7 @@ use raft_rules::{Claim, GroupIdentity, Mark};
 
 use super::questions::{Question, Reply};
 use super::replica::{Prepared, RaftReplica};
+use super::replica_addresses::UNDECIDED;
 use crate::change;
 
 /// How often the file is compared with the table, and a leader without an id looks for one.
@@ -31,7 +32,15 @@ impl RaftReplica {
     /// What this replica says to the name servers; `None` before it belongs to a group.
     pub fn claim(&self) -> Option<Claim> {
         let status = self.log.status().borrow().clone();
+        // A leader that has lost its majority must not defend the name.
+        let has_lease = self.log.has_lease();
         self.claim_at(&status)
+            .map(|claim| Claim { committed: claim.committed.filter(|_| has_lease), ..claim })
+    }
+
+    /// Whether this replica has applied nothing that a leader has announced, and has no identity of its own.
+    pub(super) fn is_blank(&self) -> bool {
+        self.addresses.is_empty() && self.log.kept_identity().id == 0
     }
 
     pub(super) fn claim_at(&self, status: &Status) -> Option<Claim> {
@@ -52,21 +61,52 @@ impl RaftReplica {
 
     /// Completes the identity of a leader: the first one draws the id, and one that knows of a loss counts it.
     pub(super) fn prepare_identity(&self, status: &Status) {
-        let (mut prepared, term) = (self.prepared.lock(), status.term);
-        let before = self.group_identity();
-        let mut identity = before;
-        if identity.id == 0 && self.addresses.is_empty() {
-            identity = identity.with_id(self.runtime.random());
+        let term = status.term;
+        if self.prepared.lock().term != term {
+            self.prepare_name();
         }
+        let mut prepared = self.prepared.lock();
+        prepared.is_new &= !self.state.leads();
         if self.log.loss().is_some() && std::mem::replace(&mut prepared.loss_term, term) != term {
-            identity = identity.after_loss();
-        }
-        if identity != before {
-            self.keep_identity(identity);
+            self.keep_identity(self.group_identity().after_loss());
         }
         if prepared.term != term {
             (prepared.term, prepared.began) = (term, status.committed.unwrap_or(0));
         }
+    }
+
+    /// Prepares a new leader to serve under a name that another group may have had. That group's consumers may still run, with its
+    /// offsets, as they do after a loss.
+    fn prepare_name(&self) {
+        let (predecessor, is_new) = (self.predecessor(), self.has_never_served());
+        self.prepared.lock().is_new = is_new;
+        let is_first_leader = is_new || !self.history.lock().has_had_leader();
+        // A restore or an import knows best what it has lost.
+        if let Some(other) =
+            predecessor.filter(|other| is_first_leader && !other.is_restored_as(self.group_identity()))
+        {
+            tracing::warn!(
+                "the name servers know this broker name as that of {}, which had committed {}. This is another group, without \
+                 those messages, and it takes the name if that one is down. If a volume is not mounted, stop all replicas and mount \
+                 it. Keep the stores of both groups",
+                other.identity,
+                other.committed
+            );
+            if let Err(error) = self.log.accept_loss() {
+                tracing::warn!(%error, "failed to record the loss; a restart would forget it");
+            }
+        }
+        if self.is_blank() {
+            let generation = predecessor.map_or(0, |other| other.identity.generation);
+            self.keep_identity(GroupIdentity::founded(generation, self.runtime.random()));
+        }
+    }
+
+    /// The first leader that serves decides the version, unless a member is absent. A restored or imported group begins with all.
+    fn has_never_served(&self) -> bool {
+        let is_undecided = self.addresses.is_empty() || self.addresses.version() == Some(UNDECIDED);
+        let is_unused = self.store.last_store_time() == 0 || self.group_identity().restored_in != 0;
+        self.is_being_restored() || (is_undecided && is_unused)
     }
 
     fn keep_identity(&self, identity: GroupIdentity) {

@@ -22,12 +22,21 @@ pub(super) struct Heard {
     pub(super) known: BTreeMap<String, KnownGroup>,
     /// What each has last said of a group that an operator has given up.
     pub(super) forgotten: BTreeMap<String, KnownGroup>,
+    /// Since when each has not answered.
+    pub(super) silent_since: BTreeMap<String, Instant>,
     /// What the log was last told.
     pub(super) witness: Witness,
     /// Since when a name server keeps this replica from serving or voting.
     pub(super) refused_since: Option<Instant>,
     /// That refusal in words, once it has lasted.
     pub(super) needs: Option<String>,
+}
+
+impl Heard {
+    /// The groups that have the name, in the order of their name servers.
+    pub(super) fn groups(&self) -> Vec<KnownGroup> {
+        self.known.values().copied().collect()
+    }
 }
 
 /// What the log begins with, for these name servers.
@@ -38,8 +47,9 @@ pub(super) fn first_witness(addresses: &[String]) -> Witness {
 impl NameServers {
     pub(super) fn new(addresses: Vec<String>) -> Self {
         let (witness, awaited) = (first_witness(&addresses), addresses.into_iter().collect());
-        let (known, forgotten) = Default::default();
-        let heard = Heard { awaited, known, forgotten, witness, refused_since: None, needs: None };
+        let (known, forgotten, silent_since) = Default::default();
+        let heard =
+            Heard { awaited, known, forgotten, silent_since, witness, refused_since: None, needs: None };
         Self { heard: Mutex::new(heard), changed: Notify::new() }
     }
 

@@ -1,23 +1,26 @@
-//! What the name servers know of this replica's broker name, and what follows from it (docs/adr/0071).
+//! What the name servers know of this replica's broker name, and what follows from it (docs/adr/0071, 0077).
 //!
-//! Always true: a replica neither votes nor founds a group before each name server has answered or failed to. A name server's last
-//! answer stands while it cannot be reached.
+//! Always true: a replica neither votes nor founds a group before each name server has answered or failed to. The record of another
+//! group stops no group that has ever served.
 
 use std::time::{Duration, Instant};
 
 use raft_log::Status;
-use raft_rules::{KnownGroup, Mark, Objection, Witness};
+use raft_rules::{KnownGroup, Objection, Witness};
 
 use super::name_server_answers::Heard;
 use super::replica::RaftReplica;
 
 /// A replica that finds a leader within this time was only starting, or in an election.
 const REPORTED_AFTER: Duration = Duration::from_secs(3);
+/// A name server that is silent for longer is not just restarting.
+const GONE_AFTER: Duration = Duration::from_secs(10);
 
 impl RaftReplica {
     /// Notes which group a name server knows under this broker name.
     pub fn note_known_group(&self, name_server: &str, known: Option<KnownGroup>) {
         let mut heard = self.name_servers.heard.lock();
+        heard.silent_since.remove(name_server);
         // The replica may have been stopped while the name server forgot.
         let has_lost = known.is_some_and(|group| {
             group.is_forgotten
@@ -26,7 +29,10 @@ impl RaftReplica {
         });
         let known = known.filter(|group| !group.is_forgotten);
         let before = match known {
-            Some(known) => heard.known.insert(name_server.to_owned(), known),
+            Some(known) => {
+                heard.forgotten.remove(name_server);
+                heard.known.insert(name_server.to_owned(), known)
+            }
             None => heard.known.remove(name_server),
         };
         let was_awaited = heard.awaited.remove(name_server);
@@ -52,6 +58,18 @@ impl RaftReplica {
         let mut heard = self.name_servers.heard.lock();
         heard.awaited.remove(name_server);
         self.tell_log(&mut heard);
+        let now = self.runtime.now();
+        let is_gone = now >= *heard.silent_since.entry(name_server.to_owned()).or_insert(now) + GONE_AFTER;
+        let last = heard.known.get(name_server).copied().filter(|_| is_gone && !self.is_blank());
+        drop(heard);
+        if let Some(last) = last.filter(|last| !last.outlasts_silence(self.group_identity())) {
+            tracing::warn!(
+                name_server,
+                "ignoring the record of {} while this name server is silent",
+                last.identity
+            );
+            self.note_known_group(name_server, Some(KnownGroup { is_forgotten: true, ..last }));
+        }
     }
 
     /// Drops the answers of the name servers that have left the configuration.
@@ -66,13 +84,19 @@ impl RaftReplica {
         if !heard.awaited.is_empty() {
             return Witness::Awaited;
         }
-        let identity = self.claim().map(|claim| claim.identity);
-        // A restored or imported store gets the name before it founds its group. The record of that is no earlier group.
-        let is_own_claim =
-            |known: &KnownGroup| Some(known.identity) == identity && known.committed == Mark::default();
-        let known: Vec<KnownGroup> =
-            heard.known.values().copied().filter(|known| !is_own_claim(known)).collect();
-        KnownGroup::witness(&known, identity)
+        // The entries of the known group are no measure for the first candidate of a new one.
+        if self.is_blank() && !heard.known.is_empty() {
+            return Witness::Taken;
+        }
+        KnownGroup::witness(&heard.groups(), Some(self.group_identity()))
+    }
+
+    /// The other group that has or last had the name, unless a name server knows this one.
+    pub(super) fn predecessor(&self) -> Option<KnownGroup> {
+        let (heard, identity) = (self.name_servers.heard.lock(), self.group_identity());
+        let all = || heard.known.values().chain(heard.forgotten.values());
+        let is_unknown = self.is_blank() || all().all(|known| known.identity.differs_from(identity));
+        all().max_by_key(|known| known.identity.generation).copied().filter(|_| is_unknown)
     }
 
     fn tell_log(&self, heard: &mut Heard) {
@@ -97,25 +121,37 @@ impl RaftReplica {
             tracing::error!("{needs}");
         }
         (heard.refused_since, heard.needs) = (since, needs);
-        since.is_some()
+        self.is_suspended(&heard, status)
+    }
+
+    /// A group that has never served does not begin beside the one that has the name: no route would lead consumers to its messages.
+    fn is_suspended(&self, heard: &Heard, status: &Status) -> bool {
+        let (known, is_new) = (heard.groups(), self.prepared.lock().is_new);
+        self.claim_at(status).is_some_and(|claim| {
+            KnownGroup::suspension(&known, &claim).is_some()
+                || (is_new && KnownGroup::keep_out(&known, claim.identity))
+        })
     }
 
     /// Whether this replica would be refused as a leader, whatever its log holds, while another one may serve.
     pub(super) fn lacks_name(&self) -> bool {
-        let known: Vec<KnownGroup> = self.name_servers.heard.lock().known.values().copied().collect();
-        KnownGroup::refuses_only(&known, self.group_identity())
+        let known = self.name_servers.heard.lock().groups();
+        !self.is_blank() && KnownGroup::refuses_only(&known, self.group_identity())
     }
 
-    /// The name server that keeps this replica from serving, voting or founding a group, and why.
+    /// The name server that keeps this replica from the routes, from serving, voting or founding a group, and why.
     fn refusal(&self, heard: &Heard, status: &Status) -> Option<(String, Objection)> {
-        let known: Vec<KnownGroup> = heard.known.values().copied().collect();
+        let known = heard.groups();
         let (at, objection) = match (self.claim_at(status), heard.witness) {
             (None, _) => (0, Objection::NameTaken { known: known.first()?.identity }),
             (_, Witness::Saw(committed)) if !status.ready && self.log.is_behind_witness() => (
                 known.iter().position(|known| known.committed == committed)?,
                 Objection::Behind { committed },
             ),
-            (Some(claim), _) => KnownGroup::suspension(&known, &claim)?,
+            (_, Witness::Taken) => return None,
+            (Some(claim), _) => {
+                KnownGroup::suspension(&known, &claim).or_else(|| KnownGroup::rival(&known, &claim))?
+            }
         };
         Some((heard.known.keys().nth(at)?.clone(), objection))
     }

@@ -85,6 +85,8 @@ pub(super) struct Prepared {
     pub(super) began: u64,
     /// The last term in which it has counted a loss.
     pub(super) loss_term: u64,
+    /// Whether the group has not served since it was founded or restored.
+    pub(super) is_new: bool,
 }
 
 /// How often a replica gave the lead away, by reason.

@@ -32,10 +32,10 @@ async fn a_second_master_of_a_name_is_an_error_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn emptied_replicas_found_a_group_only_after_the_old_one_is_forgotten() {
+async fn two_emptied_replicas_of_three_found_a_group_only_after_the_old_one_is_forgotten() {
     let (mut cluster, starts) = group(1, |_| {}).await;
     stop_all(&mut cluster).await;
-    for start in starts {
+    for start in starts.into_iter().take(2) {
         cluster.add(Start { disk: Arc::new(MemDisk::new()), ..start }).await;
     }
     needs(&cluster, 0, "mqadmin forgetBroker -b broker-a").await;
