@@ -1,7 +1,7 @@
 //! Who may found a group or take it over: `may_found`, `Survey`, `GroupIdentity` and `KnownGroup` over three machines and one name server.
 //!
 //! Raft is taken for granted here: a majority acknowledges an entry in one step. Volumes are missing and return, any machine may be
-//! unreachable in any step, and all take-overs happen in the same second.
+//! unreachable in any step, and all take-overs happen in the same second. The name server takes the group that it knows for down.
 
 use std::hash::{Hash, Hasher};
 
@@ -12,9 +12,12 @@ use stateright::{Model, Property};
 
 use crate::hash_in_any_order;
 
-const ONE_GROUP: &str = "two groups never acknowledge under one generation";
-const NO_WAY_BACK: &str = "no generation acknowledges after a later one";
-const FOUNDS_ONCE: &str = "no group is founded beside one that has acknowledged";
+const ONE_GROUP: &str = "two groups never acknowledge under one id and generation";
+const NO_WAY_BACK: &str =
+    "no generation acknowledges after a later one, unless it has lost the name to another group";
+const FOUNDS_ONCE: &str =
+    "no group is founded beside one that has acknowledged, unless all machines are empty";
+const STARTS_AGAIN: &str = "three empty machines get the name, and the group before them can get it back";
 const KEEPS: &str =
     "a take-over that is not forced loses no entry of a member that answers, nor a known generation";
 const ONE_STAYS: &str = "when all stores have met, exactly the latest generation is not retired";
@@ -26,6 +29,10 @@ enum Bug {
     GenerationCounts,
     /// Empty replicas do not ask the name server.
     FounderUnasked,
+    /// A new group begins in generation 0.
+    FounderSuperseded,
+    /// A new group begins in a new generation.
+    FounderSupersedes,
     /// A leader serves whatever the name server says.
     ObjectionIgnored,
     /// A take-over does not ask the other members.
@@ -51,13 +58,20 @@ pub(crate) struct State {
     /// What each machine's other volume holds.
     unmounted: [Option<Store>; 3],
     known: Option<KnownGroup>,
-    /// The generation and the group of each acknowledged entry.
-    acknowledged: Vec<(u64, u8)>,
+    acknowledged: Vec<Acknowledged>,
     groups: u8,
     volume_changes: u8,
     take_overs: u8,
     has_founded_again: bool,
     has_lost: bool,
+}
+
+/// Who has acknowledged an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Acknowledged {
+    group: u8,
+    identity: GroupIdentity,
+    has_name: bool,
 }
 
 impl Hash for State {
@@ -83,6 +97,7 @@ pub(crate) enum Step {
     Found { founder: usize, reached: [bool; 3] },
     Acknowledge { leader: usize, follower: usize },
     ChangeVolume(usize),
+    ChangeAllVolumes,
     TakeOver { node: usize, reached: [bool; 3], is_forced: bool, is_lucky: bool },
     Meet(usize, usize),
 }
@@ -98,6 +113,8 @@ impl Generations {
             (sound, None),
             with(Bug::GenerationCounts, ONE_GROUP),
             with(Bug::FounderUnasked, FOUNDS_ONCE),
+            with(Bug::FounderSuperseded, STARTS_AGAIN),
+            with(Bug::FounderSupersedes, STARTS_AGAIN),
             with(Bug::ObjectionIgnored, NO_WAY_BACK),
             with(Bug::TakeOverUnasked, KEEPS),
             with(Bug::GenerationUnasked, KEEPS),
@@ -115,12 +132,18 @@ impl Generations {
             Some(_) => Founder::Formed,
             None => Founder::Ready,
         });
-        let witness = KnownGroup::witness(state.known.as_slice(), None);
-        let witness = if self.has_bug(Bug::FounderUnasked) { Witness::Nothing } else { witness };
+        let is_taken = state.known.is_some() && !self.has_bug(Bug::FounderUnasked);
+        let witness = if is_taken { Witness::Taken } else { Witness::Nothing };
         may_found(&members, Bootstrap::Majority, witness).ok()?;
         state.groups += 1;
-        state.has_founded_again = !state.acknowledged.is_empty();
-        let identity = GroupIdentity::default().with_id(state.groups.into());
+        state.has_founded_again = !state.acknowledged.is_empty() && state.stores != [None; 3];
+        let known = state.known.map_or(0, |known| known.identity.generation);
+        let generation = match self.bug {
+            Some(Bug::FounderSuperseded) => 0,
+            Some(Bug::FounderSupersedes) => known + 1,
+            _ => known,
+        };
+        let identity = GroupIdentity::founded(generation, state.groups.into());
         let store = Store { group: state.groups, identity, entries: 0, is_alone: false, superseded_by: None };
         (0..3).filter(|node| reached[*node]).for_each(|node| state.stores[node] = Some(store));
         Some(())
@@ -137,13 +160,22 @@ impl Generations {
         let store = Store { entries: own.entries + 1, ..own };
         let committed = Some(Mark { term: 1, index: store.entries.into() });
         let claim = Claim { identity: own.identity, committed, began: 0 };
-        if KnownGroup::suspension(state.known.as_slice(), &claim).is_none() {
-            state.known = Some(state.known.unwrap_or_default().after(&claim));
-        } else if !self.has_bug(Bug::ObjectionIgnored) {
+        let all = state.known.as_slice();
+        let is_suspended = KnownGroup::suspension(all, &claim).is_some()
+            || (own.entries == 0 && KnownGroup::keep_out(all, own.identity));
+        if is_suspended && !self.has_bug(Bug::ObjectionIgnored) {
             return None;
         }
+        let mut known = state.known.unwrap_or_default();
+        if state.known.is_none() || known.objection(&claim).is_none() {
+            known = *state.known.insert(known.after(&claim));
+        }
         (state.stores[leader], state.stores[follower]) = (Some(store), Some(store));
-        state.acknowledged.push((own.identity.generation, own.group));
+        state.acknowledged.push(Acknowledged {
+            group: own.group,
+            identity: own.identity,
+            has_name: !known.is_another(own.identity),
+        });
         Some(())
     }
 
@@ -214,6 +246,17 @@ impl Generations {
         Some(())
     }
 
+    fn starts_again(&self, state: &State) -> bool {
+        let Some(before) = state.known else { return true };
+        let mut state = State { known: Some(before), groups: state.groups, ..State::default() };
+        let serves =
+            self.found(&mut state, [true; 3]).and_then(|()| self.acknowledge(&mut state, 0, 1)).is_some();
+        let returning = Claim { identity: before.identity, committed: Some(before.committed), began: 0 };
+        serves
+            && state.acknowledged[0].has_name
+            && state.known.is_some_and(|known| known.objection(&returning).is_none())
+    }
+
     fn one_stays(&self, state: &State) -> bool {
         let mut state = state.clone();
         [[0, 1], [0, 2], [1, 2]].into_iter().for_each(|pair| _ = self.meet(&mut state, pair));
@@ -239,6 +282,7 @@ impl Model for Generations {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        steps.extend((state.volume_changes < self.volume_changes).then_some(Step::ChangeAllVolumes));
         for node in 0..3 {
             steps.extend((state.volume_changes < self.volume_changes).then_some(Step::ChangeVolume(node)));
             steps.extend((0..3).map(|follower| Step::Acknowledge { leader: node, follower }));
@@ -268,6 +312,10 @@ impl Model for Generations {
                 std::mem::swap(&mut state.stores[node], &mut state.unmounted[node]);
                 state.volume_changes += 1;
             }
+            Step::ChangeAllVolumes => {
+                std::mem::swap(&mut state.stores, &mut state.unmounted);
+                state.volume_changes += 1;
+            }
             Step::TakeOver { node, reached, is_forced, is_lucky } => {
                 // A later take-over draws a higher or a lower number than the ones before.
                 let apart = 10 * u64::from(state.take_overs);
@@ -288,12 +336,19 @@ impl Model for Generations {
         vec![
             Property::always(ONE_GROUP, |_, state: &State| {
                 let all = &state.acknowledged;
-                all.iter().all(|one| all.iter().all(|other| one.0 != other.0 || one.1 == other.1))
+                all.iter().all(|one| {
+                    all.iter().all(|other| one.identity != other.identity || one.group == other.group)
+                })
             }),
             Property::always(NO_WAY_BACK, |_, state: &State| {
-                state.acknowledged.is_sorted_by_key(|(generation, _)| *generation)
+                state
+                    .acknowledged
+                    .iter()
+                    .filter(|entry| entry.has_name)
+                    .is_sorted_by_key(|entry| entry.identity.generation)
             }),
             Property::always(FOUNDS_ONCE, |_, state: &State| !state.has_founded_again),
+            Property::always(STARTS_AGAIN, |model: &Self, state: &State| model.starts_again(state)),
             Property::always(KEEPS, |_, state: &State| !state.has_lost),
             Property::always(ONE_STAYS, |model: &Self, state: &State| model.one_stays(state)),
         ]

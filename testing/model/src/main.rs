@@ -3,6 +3,7 @@
 //! `cargo run --manifest-path testing/model/Cargo.toml`; with `-- deep` the limits are higher.
 
 mod generations;
+mod rejoining;
 mod votes;
 
 use std::fmt::Debug;
@@ -13,13 +14,15 @@ use std::time::Instant;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use self::generations::Generations;
+use self::rejoining::Rejoining;
 use self::votes::Votes;
 
 fn main() -> ExitCode {
     let is_deep = std::env::args().any(|word| word == "deep");
     let votes = Votes::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
     let generations = Generations::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
-    let failures = votes.chain(generations).filter(|is_as_expected| !is_as_expected).count();
+    let rejoining = Rejoining::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
+    let failures = rejoining.chain(generations).chain(votes).filter(|is_as_expected| !is_as_expected).count();
     if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
