@@ -13,14 +13,14 @@ use daemon::{Shutdown, Tasks};
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 
 use crate::clock_advance::ClockAdvance;
-use crate::config::Identity;
+use crate::config::{Identity, LiveConfig};
 use crate::error::BrokerError;
 use crate::feature::Service;
 use crate::grpc::{GrpcEndpoint, GrpcParts, LocalBroker, LocalParts};
 use crate::lifecycle::{announcement, housekeeping, planned_stop, request_rows, services};
 use crate::log::LogPorts;
 use crate::metrics;
-use crate::name_server::{Registrar, RegistrarParts};
+use crate::name_server::{Registrar, RegistrarParts, keep_reporting_waits};
 use crate::parts::BrokerParts;
 pub use crate::parts::Start;
 use crate::request::{Dispatch, DispatchParts, Forwarder, Listeners, Router, RpcLatency};
@@ -96,7 +96,13 @@ impl Broker {
             let port = listeners.port();
             // This resolves a host name, which may take a while.
             let identity = runtime.blocking(move || Identity::new(&config, port, ha_port)).await;
-            let parts = BrokerParts::open(start, identity, ports, of_test).await?;
+            let (waiting, first_config) = (ports.waiting.clone(), LiveConfig::new(start.config.clone()));
+            router.show_waits(&waiting, &start.config);
+            let parts = tokio::select! {
+                biased;
+                parts = BrokerParts::open(start, identity.clone(), ports, of_test) => parts?,
+                never = keep_reporting_waits(&waiting, &first_config, &identity, &network) => match never {},
+            };
             opened.await;
             let tasks = Tasks::on(runtime.grid());
             tls.watch(&tasks, &runtime);
@@ -134,6 +140,10 @@ impl Broker {
             announcement::start(&tasks, &parts, &forwarder);
             router.serve(Arc::new(dispatch.clone()));
             let registration = Tasks::new();
+            let (config, reporter) = (Arc::clone(&parts.config), network.clone());
+            registration.until_stopped("report waits", async move {
+                keep_reporting_waits(&waiting, &config, &identity, &reporter).await;
+            });
             Registrar::start(
                 &registration,
                 RegistrarParts {

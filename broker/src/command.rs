@@ -215,6 +215,7 @@ fn load_all(arguments: &Arguments) -> Result<(Vec<Start>, Bound), BrokerError> {
         let (mut config, bound) = load(arguments, config_file.as_ref(), &proxy)?;
         proxy.check_broker(&config)?;
         config.brokers_in_process = brokers;
+        config.start_options = start_options(arguments, config_file.as_ref(), &config);
         for (all, more) in [
             (&mut all.unknown, bound.unknown),
             (&mut all.inert, bound.inert),
@@ -229,6 +230,27 @@ fn load_all(arguments: &Arguments) -> Result<(Vec<Start>, Bound), BrokerError> {
         starts.push(Start { config_file, ..Start::new(config) });
     }
     Ok((starts, all))
+}
+
+/// The options for a command on this broker's store, from any directory and without secrets. `None` in the packaged service.
+fn start_options(arguments: &Arguments, file: Option<&PathBuf>, config: &Config) -> Option<Vec<String>> {
+    let is_service =
+        ["INVOCATION_ID", "MQBROKER_OPTIONS"].iter().all(|name| std::env::var_os(name).is_some());
+    if is_service || !config.raft.enabled {
+        return None;
+    }
+    let absolute =
+        |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string();
+    let mut options = Vec::from_iter(file.map(|file| ("-c", absolute(file))));
+    options.extend(arguments.proxy_file.iter().map(|file| ("--proxyConfigPath", absolute(file))));
+    if !arguments.options.settings.is_empty() {
+        let shown = config.effective(&config.identity(), false);
+        let setting = |(key, _): &(String, String)| Some(("--set", format!("{key}={}", shown.get(key)?)));
+        options.extend(arguments.options.settings.iter().filter_map(setting));
+    }
+    let name_servers = &config.broker.namesrv_addr;
+    options.extend((!name_servers.is_empty()).then(|| ("-n", name_servers.clone())));
+    Some(options.into_iter().flat_map(|(name, value)| [name.to_owned(), value]).collect())
 }
 
 /// The command line takes precedence over the files.

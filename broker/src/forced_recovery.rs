@@ -11,7 +11,7 @@ use daemon::tls::TlsFiles;
 use futures_util::future::{BoxFuture, join_all};
 use protocol::body::{Body, ClusterInfo, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
-use raft_rules::{KnownGroup, TakeOverRefused};
+use raft_rules::{Cause, KnownGroup, TakeOverRefused};
 use remoting::{NoRequests, RemotingClient};
 use store_dir::{OwnedStore, StoreDir};
 
@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::error::BrokerError;
 use crate::legacy_format::LegacyFormat;
 use crate::log::OperationError;
-use crate::log::raft::{Asking, NewGroupParts, Recovered, TakeOver, plan_take_over};
+use crate::log::raft::{Asking, NewGroupParts, Recovered, Refused, TakeOver, plan_take_over};
 use crate::name_server::group_report::{known_group, query};
 use crate::store_config::store_config;
 
@@ -58,6 +58,8 @@ pub enum RecoveryError {
          of its own. --force takes the name from that leader"
     )]
     Served { name: String, address: String },
+    #[error("{name} is unchanged: {why}. Start this replica again{}", then.as_ref().map(|then| format!(". Then {then}")).unwrap_or_default())]
+    Needless { name: String, why: TakeOverRefused, then: Option<String> },
     #[error("no configuration file has brokerName={0}")]
     UnknownName(String),
     #[error("--force with several configuration files needs --brokerName")]
@@ -97,7 +99,7 @@ pub(crate) fn run(
             Ok(recovery) => planned.push(recovery),
             Err(
                 healthy @ (RecoveryError::Served { .. }
-                | RecoveryError::Refused { why: TakeOverRefused::LiveMajority { .. }, .. }),
+                | RecoveryError::Needless { why: TakeOverRefused::LiveMajority { .. }, .. }),
             ) => {
                 if starts.len() > 1 {
                     say(&healthy.to_string());
@@ -123,7 +125,8 @@ pub(crate) fn run(
         say(OWN_OFFSETS);
         say(DRILL);
         say(&format!(
-            "Start this broker. Move the stores of the other replicas of {} away, and add them: mqadmin addReplica",
+            "Start this broker. Move the stores of the other replicas of {} away, and start them: those in dLegerPeers join, and \
+             mqadmin addReplica adds others",
             names.join(", ")
         ));
     }
@@ -223,9 +226,21 @@ async fn plan<'a>(
         network: &network.among_members(),
         legacy_format: &LegacyFormat::new(config),
         known_generation: known.iter().map(|(_, group)| group.identity.generation).max().unwrap_or(0),
+        salvages: options.salvage,
     };
     let planned = plan_take_over(directory, parts, asking).await.map_err(BrokerError::from)?;
-    Ok(Recovery { start, take_over: planned.map_err(|why| RecoveryError::Refused { name, why })?, known })
+    Ok(Recovery { start, take_over: planned.map_err(|refused| refusal(name, refused))?, known })
+}
+
+/// Where the group has a better way than this take-over, the diagnosis names it.
+fn refusal(name: String, Refused { why, diagnosis }: Refused) -> RecoveryError {
+    if !matches!(why, TakeOverRefused::LiveMajority { .. } | TakeOverRefused::BetterSurvivor { .. }) {
+        return RecoveryError::Refused { name, why };
+    }
+    let then = diagnosis
+        .filter(|diagnosis| diagnosis.cause != Cause::Electing)
+        .map(|diagnosis| diagnosis.to_string());
+    RecoveryError::Needless { name, why, then }
 }
 
 /// The group that a name server knows under this broker name, and the address of a leader that it lists and that serves.

@@ -32,7 +32,7 @@ const PURPOSE: Purpose<'_> = Purpose::Restore(Source::Bucket);
 ///
 /// Run the command for one replica of a Raft group, or for the master, and start that broker. Then run it with --rejoin for the other
 /// replicas or the slaves. The backup and the object store are only read. The command can be repeated after a kill. See
-/// docs/operations.md and docs/tiered-storage.md.
+/// docs/operate/backup.md and docs/tiered-storage.md.
 #[derive(Debug, Parser)]
 #[command(name = "mqbroker restore", bin_name = "mqbroker restore", group(ArgGroup::new("source").args(["backup", "rejoin"])))]
 struct Arguments {

@@ -75,7 +75,9 @@ pub enum Refusal {
         claimed: u64,
     },
     /// The broker name belongs to another Raft group, or to a later generation.
-    #[error("register broker failed: this name server {objection}. {}", objection.advice(broker_name))]
+    #[error(
+        "register broker failed: this name server {objection}. mqadmin doctor says whether to run mqadmin forgetBroker -b {broker_name}"
+    )]
     Group {
         /// The broker name.
         broker_name: String,

@@ -27,6 +27,7 @@ mod route_table;
 mod second_name;
 mod state;
 mod topics;
+mod waiting_replicas;
 
 pub use advertised::{Advertised, Audience};
 pub use command::run_command;

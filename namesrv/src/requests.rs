@@ -119,7 +119,7 @@ fn dispatch(state: &Arc<State>, request: &Request<'_>) -> Option<Answer> {
         Some(RequestCode::RegisterBroker) => brokers::register(state, request),
         Some(RequestCode::UnregisterBroker) => brokers::unregister(state, command),
         Some(RequestCode::BrokerHeartbeat) => brokers::heartbeat(state, command),
-        Some(RequestCode::QueryDataVersion) => brokers::query_data_version(state, command),
+        Some(RequestCode::QueryDataVersion) => brokers::query_data_version(state, request),
         Some(RequestCode::GetBrokerMemberGroup) => brokers::member_group(state, command),
         Some(RequestCode::GetBrokerClusterInfo) => clients::cluster_info(state, request),
         Some(RequestCode::GetAllTopicListFromNameServer) => clients::all_topics(state),

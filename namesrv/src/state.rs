@@ -31,6 +31,7 @@ use crate::reachability::Reachability;
 use crate::removal::Removal;
 use crate::route_cache::RouteCache;
 use crate::route_table::{MinIdChange, RouteTable};
+use crate::waiting_replicas::WaitingReplicas;
 
 /// The limits for changes that wait for the disk.
 const FILE_JOBS: PoolLimits =
@@ -50,6 +51,7 @@ pub(crate) struct State {
     pub(crate) lost: Mutex<LostBrokers>,
     pub(crate) departures: Mutex<Departures>,
     pub(crate) refusals: Mutex<Refusals>,
+    pub(crate) waiting: Mutex<WaitingReplicas>,
     pub(crate) kv: RwLock<KvConfig>,
     pub(crate) group_file: Arc<GroupFile>,
     /// The one thread that writes the two configurations, so that no socket waits for a disk.
@@ -79,6 +81,7 @@ impl State {
             lost: Mutex::default(),
             departures: Mutex::default(),
             refusals: Mutex::default(),
+            waiting: Mutex::default(),
             kv: RwLock::new(kv),
             group_file: Arc::new(GroupFile::open(Arc::clone(&disk), config.groups_path())),
             file_jobs: Pool::start(runtime, "namesrv-files", FILE_JOBS).map_err(NamesrvError::Thread)?,
@@ -110,6 +113,7 @@ impl State {
 
     /// Removes the brokers that registered over a closed connection.
     pub(crate) fn connection_closed(&self, connection: &Connection) {
+        self.waiting.lock().connection_closed(connection.id());
         if self.registered.lock().remove(&connection.id()).is_none() {
             return;
         }

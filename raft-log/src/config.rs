@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use ::net::Network;
-use raft_rules::Witness;
+use raft_rules::{ReplicaFacts, Witness};
 use runtime::Runtime;
 
 use crate::error::LogError;
@@ -20,6 +20,7 @@ pub const SEGMENT_BYTES_MIN: u64 = (PROPOSAL_BYTES_MAX + ENTRY_HEADER_BYTES + FI
 use crate::storage::flush::FlushMode;
 use crate::storage::manifest::Shape;
 use crate::storage::pieces::IsRecord;
+use crate::waiting::Waiting;
 
 /// The configuration of a replicated log.
 #[derive(Debug, Clone)]
@@ -78,6 +79,10 @@ pub struct RaftLogConfig {
     pub version_max: u32,
     /// What the name servers say until [`RaftLog::set_witness`](crate::RaftLog::set_witness) is called. Default: nothing.
     pub witness: Witness,
+    /// What the owner knows of this replica, for the diagnosis of a log that does not run.
+    pub facts: ReplicaFacts,
+    /// Where a log that waits for a repair publishes what it sees.
+    pub waiting: Waiting,
     /// Called when the log cannot go on.
     pub fatal: Fatal,
 }
@@ -118,6 +123,8 @@ impl RaftLogConfig {
             applied_end: 0,
             has_priority: true,
             version_max: 1,
+            facts: ReplicaFacts::default(),
+            waiting: Waiting::default(),
             witness: Witness::Nothing,
             fatal,
         }

@@ -6,10 +6,6 @@ use std::path::PathBuf;
 use disk::DiskError;
 use thiserror::Error;
 
-/// What an operator can do about an entry of which no intact copy is left.
-pub(crate) const SALVAGE: &str = "restore a backup, or stop all replicas and run mqbroker --beginNewGroup --salvage on the most \
-                                  up-to-date one: it keeps every sound entry, and lists what is lost";
-
 /// Why the log cannot be opened, or had to stop.
 #[derive(Debug, Error)]
 pub enum LogError {
@@ -75,7 +71,10 @@ pub enum LogError {
         durable: u64,
     },
     /// An entry is damaged, and there is no member that could have it.
-    #[error("the log is corrupt at {position}, and no other replica has a copy: {SALVAGE}")]
+    #[error(
+        "the log is corrupt at {position}, and no other replica has a copy: restore a backup, or run mqbroker --beginNewGroup --salvage, \
+         which keeps every sound entry, and lists what is lost"
+    )]
     LastCopy {
         /// Where the damage begins.
         position: u64,

@@ -22,6 +22,7 @@ mod fatal;
 mod format_tests;
 mod host;
 mod identity;
+mod inquiry;
 mod legacy_format;
 mod member_changes;
 mod membership;
@@ -39,7 +40,9 @@ mod storage;
 mod survey;
 #[cfg(test)]
 mod test_replica;
+mod waiting;
 
+pub use self::net::facts::FACTS_QUESTION;
 pub use config::{RaftLogConfig, SEGMENT_BYTES_MIN};
 pub use configured_members::Answerer;
 pub use consensus::sink::{Applied, ApplySink, Restore, SinkError};
@@ -69,4 +72,5 @@ pub use storage::manifest::LogLabel;
 pub use storage::pieces::IsRecord;
 pub use storage::snapshots::SystemState;
 pub use storage::stamper::Stamper;
-pub use survey::{missing_entries, survey};
+pub use survey::{Surveyed, missing_entries, survey};
+pub use waiting::Waiting;

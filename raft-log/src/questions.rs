@@ -1,7 +1,6 @@
 //! Questions that the owner of one member's log asks the owner of another's. They travel over the members' own connections, which
 //! strangers cannot use.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,12 +8,9 @@ use futures_util::future::BoxFuture;
 use thiserror::Error;
 
 use crate::membership::replica::Answering;
-use crate::net::connection::Connection;
-use crate::net::frame::{Control, Controlled, FrameType};
 use crate::net::handshake::{CallError, Channel};
-use crate::net::snapshot::receive_state;
+use crate::net::question::exchange;
 use crate::raft_log::RaftLog;
-use crate::storage::codec;
 
 /// How long a member may take to accept the connection.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(1);
@@ -65,26 +61,5 @@ impl RaftLog {
             let answer = self.host.run(ask).await.map_err(|error| failed(error.to_string()))?;
             answer.map_err(|error| failed(error.to_string()))?.ok_or(AskError::NotUnderstood)
         })
-    }
-}
-
-/// `None` if the member hangs up at the question.
-async fn exchange(connection: &mut Connection, question: Vec<u8>) -> Result<Option<Vec<u8>>, CallError> {
-    let request =
-        codec::encode("request", &Control::Question(question)).map_err(|_| CallError::Unexpected)?;
-    match connection.call(FrameType::Control, &request).await {
-        Ok((FrameType::Controlled, payload))
-            if matches!(codec::decode("answer", &payload), Ok(Controlled::Understood)) => {}
-        Ok(_) => return Err(CallError::Unexpected),
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
-        Err(error) => return Err(error.into()),
-    }
-    match connection.reader.read().await? {
-        (FrameType::Controlled, payload) => match codec::decode("answer", &payload) {
-            Ok(Controlled::Answer { bytes }) => receive_state(connection, bytes).await.map(Some),
-            _ => Err(CallError::Unexpected),
-        },
-        (FrameType::Failed, reason) => Err(CallError::Failed(String::from_utf8_lossy(&reason).into_owned())),
-        _ => Err(CallError::Unexpected),
     }
 }

@@ -29,6 +29,7 @@ use crate::membership::bootstrap::{self, Asked};
 use crate::membership::members_with_data::HAS_DATA;
 use crate::membership::replica::Replica;
 use crate::net::handshake::{CallError, Caller, Channel, Welcome, announced_version};
+use crate::repair::running::OnlineRepair;
 use crate::start::{self, Parts, RecoveredLog, Started};
 use crate::status::{Outcast, Role, Status};
 use crate::storage::batch::{Proposal, Ticket};
@@ -50,6 +51,7 @@ pub struct RaftLog {
     batcher: Arc<Batcher>,
     pub(crate) changes: GroupChanges,
     pub(crate) caller: Caller,
+    pub(crate) repair: Arc<OnlineRepair>,
     address: String,
     status: watch::Receiver<Status>,
     pub(crate) host: Host,
@@ -85,8 +87,18 @@ impl RaftLog {
             let lease = LeaderLease::new(config.election_max, runtime.now());
             let parts = Parts { recovered, listener, stamper, sink };
             let (host, started) = Host::start(&runtime, has_priority, Box::pin(start::start(parts))).await?;
-            let Started { replica, raft, batcher, caller, status } = started;
-            Ok(Self { replica, batcher, changes: GroupChanges(raft), caller, address, status, host, lease })
+            let Started { replica, raft, batcher, caller, repair, status } = started;
+            Ok(Self {
+                replica,
+                batcher,
+                changes: GroupChanges(raft),
+                caller,
+                repair,
+                address,
+                status,
+                host,
+                lease,
+            })
         })
     }
 

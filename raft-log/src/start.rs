@@ -159,6 +159,7 @@ pub(crate) struct Started {
     pub(crate) raft: RaftHandle,
     pub(crate) batcher: Arc<Batcher>,
     pub(crate) caller: Caller,
+    pub(crate) repair: Arc<OnlineRepair>,
     pub(crate) status: watch::Receiver<Status>,
 }
 
@@ -197,7 +198,7 @@ pub(crate) async fn start(parts: Parts) -> Result<Started, LogError> {
     spawn(repair.clone().run(replica.clone()));
     spawn(scrub::run(
         replica.clone(),
-        repair,
+        repair.clone(),
         scrubbed,
         config.scrub_interval,
         config.scrub_bytes_per_second,
@@ -216,7 +217,7 @@ pub(crate) async fn start(parts: Parts) -> Result<Started, LogError> {
     let changes = GroupChanges(raft.clone());
     spawn(admission::run(changes, replica.clone(), caller.clone(), status.clone()));
     spawn(watch_over(raft.clone(), replica.clone(), batcher.clone(), publish));
-    Ok(Started { replica, raft, batcher, caller, status })
+    Ok(Started { replica, raft, batcher, caller, repair, status })
 }
 
 /// Opens the log, and decides from its last run whether this node may vote.

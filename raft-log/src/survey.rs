@@ -6,39 +6,52 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::{Disk, Segments};
-use futures_util::future::{BoxFuture, join_all};
-use raft_rules::{LogEnd, Survey, Survivor};
+use futures_util::future::{BoxFuture, join, join_all};
+use raft_rules::{Activity, Damage, GroupView, LogEnd, ReplicaFacts, Survey, Survivor};
 
 use crate::config::RaftLogConfig;
 use crate::error::LogError;
 use crate::membership::group_file::GroupFile;
 use crate::membership::new_group::is_copy;
+use crate::net::facts::ask_peers;
 use crate::net::handshake::{CallError, Caller, Channel, Refusal};
 use crate::repair::peer_log::{Lack, PeerLog, fetch};
+use crate::repair::salvage::Salvage;
 use crate::repair::stopped_log::StoppedLog;
 use crate::storage::entry_header::EntryKind;
 use crate::storage::members::Member;
+use crate::storage::recovery::Start;
 
 /// How long a member may take to answer. One that is only slow must not count as dead.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most bytes of missing entries, which are held in memory until every store of a take-over has been checked.
 const MISSING_BYTES_MAX: u64 = 256 << 20;
 
+/// What a stopped log has found out.
+#[derive(Debug, Default)]
+pub struct Surveyed {
+    /// For the decision.
+    pub survey: Survey,
+    /// What this replica would see if it ran. It names damage only if no survivor can repair any of it.
+    pub view: GroupView,
+}
+
 /// Greets the members that the log names, and the configured peers. The log may be damaged, and does not change.
-/// `known_generation` is the latest that the name servers know.
+/// `known_generation` is the latest that the name servers know. Before a salvage the whole log is read.
 pub fn survey<'a>(
     config: &'a RaftLogConfig,
     disk: &'a Arc<dyn Disk>,
     segments: &'a Arc<Segments>,
     is_backup: bool,
     known_generation: u64,
-) -> BoxFuture<'a, Result<Survey, LogError>> {
+    salvages: bool,
+) -> BoxFuture<'a, Result<Surveyed, LogError>> {
     Box::pin(async move {
         let Some(mut log) = StoppedLog::examine(config, disk, segments)? else {
-            return Ok(Survey::default());
+            return Ok(Surveyed::default());
         };
         let damage = log.damage()?;
-        let members = log.members(damage.map_or(log.found.end, |damage| damage.until))?;
+        let (members, mut own) = log.facts(damage.map_or(log.found.end, |damage| damage.until))?;
         let file = GroupFile::open(disk.clone(), &config.directory);
         // While the voters change, the new ones count.
         let voters = members.voters.last().cloned().unwrap_or_default();
@@ -63,7 +76,8 @@ pub fn survey<'a>(
         let calls = others
             .iter()
             .map(|(node, member)| caller.connect(*node, member, Channel::Greeting, None, ANSWER_TIMEOUT));
-        let answers = join_all(calls).await;
+        own.peers.retain(|peer| !is_copy || config.peer_addresses.contains_key(&peer.node));
+        let (answers, mut view) = join(join_all(calls), ask_peers(&caller, own, &others, |_| None)).await;
         let mut unknown = BTreeMap::from_iter(config.peer_addresses.clone());
         unknown.retain(|node, _| *node != config.node && !others.contains_key(node));
         for ((&node, member), answer) in others.iter().zip(answers) {
@@ -84,7 +98,14 @@ pub fn survey<'a>(
                 Err(CallError::Refused(Refusal::StoreReplaced)) => {
                     unknown.insert(node, member.address.clone());
                 }
-                Err(_) => {}
+                Err(_) => {
+                    let waits = view
+                        .others
+                        .iter()
+                        .find(|one| one.node == node && one.activity == Activity::AwaitsRepair);
+                    let is_voter = voters.contains(&node) && damage.is_none();
+                    survey.survivors.extend(waits.map(|one| damaged_survivor(one, is_voter, &log)));
+                }
             }
         }
         let unknown = unknown.into_iter().map(|(node, address)| (node, Member::new(address, 0)));
@@ -99,8 +120,59 @@ pub fn survey<'a>(
                 }
             }
         }
-        Ok(survey)
+        let mut holes =
+            Vec::from_iter(damage.map(|damage| Start { position: damage.position, ..log.found.here() }));
+        if salvages && survey.longer_at.is_none() && !survey.survivors.is_empty() {
+            let lost =
+                Salvage::plan(config, disk, segments)?.map(|salvage| salvage.lost()).unwrap_or_default();
+            let starts = lost.iter().map(|lost| lost.positions.start);
+            holes.extend(starts.filter(|start| damage.is_none() || *start != log.found.end).map(Start::at));
+        }
+        others.retain(|node, _| survey.survivors.iter().any(|survivor| survivor.node == *node));
+        view.own.damage = beyond_repair(&caller, &log, others, &holes).await;
+        if view.own.damage.is_some() {
+            view.own.activity = Activity::AwaitsRepair;
+            if salvages {
+                // Starting this replica would give the group no vote.
+                (survey.is_voter, survey.last) = (false, view.own.last);
+            }
+        }
+        Ok(Surveyed { survey, view })
     })
+}
+
+/// A member that waits for a repair. It will vote only if this log can repair it.
+fn damaged_survivor(facts: &ReplicaFacts, is_voter: bool, log: &StoppedLog<'_>) -> Survivor {
+    let is_repairable =
+        facts.damage.as_ref().is_none_or(|damage| damage.position < log.found.end && !damage.is_shared);
+    // An earlier release names no last entry, and may have more.
+    let next = log.found.last.map(|last| LogEnd { index: last.index + 1, ..LogEnd::from(last) });
+    Survivor {
+        node: facts.node,
+        is_voter: is_voter && is_repairable && !facts.is_inferred,
+        last: facts.last.or(next),
+    }
+}
+
+/// The first of these holes, if each survivor says of each that it has no copy.
+async fn beyond_repair(
+    caller: &Caller,
+    log: &StoppedLog<'_>,
+    survivors: BTreeMap<u64, Member>,
+    holes: &[Start],
+) -> Option<Damage> {
+    let mut damage = Damage { position: holes.first()?.position, is_shared: false };
+    for (node, member) in survivors {
+        let mut peer = PeerLog::new(node, member, None);
+        for hole in holes {
+            match peer.piece(caller, &log.pieces, *hole).await.err()? {
+                Lack::NoCopy => damage.is_shared = true,
+                Lack::Never { .. } | Lack::Differs => {}
+                Lack::Silent(_) | Lack::Superseded | Lack::Deleted { .. } => return None,
+            }
+        }
+    }
+    Some(damage)
 }
 
 /// Fetches the entries by which the log of a survivor, whose last index is `last`, continues this one. The log does not change.

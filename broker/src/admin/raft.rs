@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ::diagnostics::GROUP_VIEW;
 use protocol::body::Body;
 use protocol::header::{
     RaftAddReplicaRequestHeader, RaftAnnounceReplicaRequestHeader, RaftRemoveReplicaRequestHeader,
@@ -48,8 +49,13 @@ fn replica(parts: &BrokerParts) -> Result<&RaftReplica, BrokerError> {
 }
 
 /// RAFT_STATUS.
-fn status(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
-    Ok(success().with_body(replica(parts)?.status().encode()))
+fn status(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+    let replica = replica(parts)?;
+    let response = success().with_body(replica.status().encode());
+    if !request.command.ext_fields.contains(GROUP_VIEW) {
+        return Ok(response);
+    }
+    Ok(response.with_ext(GROUP_VIEW, &serde_json::to_string(&replica.view()).expect("it has no maps")))
 }
 
 /// READY: whether this replica votes, has caught up and knows the consumers, so that another one may be restarted. Load balancers

@@ -57,6 +57,7 @@ fn begin(disk: &MemDisk) -> Result<Begun, OperationError> {
         network: &network,
         legacy_format,
         known_generation: 0,
+        salvages: false,
     };
     let threads = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let directory = StoreDir::lock(&of_group, store_config(&config))?;

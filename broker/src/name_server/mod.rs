@@ -4,6 +4,8 @@ mod body;
 pub(crate) mod group_report;
 mod registrar;
 mod routes;
+mod wait_report;
 
 pub(crate) use registrar::{Registrar, RegistrarParts};
 pub(crate) use routes::Routes;
+pub(crate) use wait_report::keep_reporting_waits;

@@ -9,13 +9,15 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use net::{Begun, Network};
-use protocol::RemotingCommand;
+use protocol::{RemotingCommand, RequestCode};
+use raft_rules::diagnose;
 use remoting::{Connection, ConnectionLimits, Handler, RemotingError, Server, ServerConfig};
 
 use super::reply::refusal;
 use super::safe_failure::SafeFailure;
 use crate::config::Config;
 use crate::error::BrokerError;
+use crate::log::raft::Waiting;
 
 /// Descriptors that are reserved for the store's files and the broker's own connections.
 const DESCRIPTORS_KEPT: u64 = 2_048;
@@ -31,6 +33,8 @@ pub(crate) struct Router {
     serving: OnceLock<Arc<dyn Handler>>,
     /// Serves clients that speak gRPC.
     grpc: OnceLock<grpc::Connections>,
+    /// Tells an operator why the broker does not open.
+    waiting: OnceLock<Waiting>,
 }
 
 impl std::fmt::Debug for Router {
@@ -45,9 +49,23 @@ impl Router {
         let first = self.serving.set(handler).is_ok();
         assert!(first, "a broker is opened once");
     }
-}
 
-impl Router {
+    /// Refuses RAFT_STATUS with the diagnosis until the broker is open, unless that request needs a user: the users are in the log.
+    pub(crate) fn show_waits(&self, waiting: &Waiting, config: &Config) {
+        if !config.auth.authentication_enabled && !config.auth.acl_enable {
+            self.waiting.get_or_init(|| waiting.clone());
+        }
+    }
+
+    fn not_open(&self, request: &RemotingCommand) -> RemotingCommand {
+        let waiting = self.waiting.get().filter(|_| RequestCode::RaftStatus.number() == request.code);
+        let response = refusal(&BrokerError::Opening);
+        match waiting.and_then(|waiting| diagnose(&waiting.view()?)) {
+            Some(diagnosis) => response.with_remark(format!("{}: {diagnosis}", BrokerError::Opening)),
+            None => response,
+        }
+    }
+
     /// Serves clients that speak gRPC from now on. Earlier ones find their connection closed, and come again.
     pub(crate) fn serve_grpc(&self, connections: grpc::Connections) {
         let first = self.grpc.set(connections).is_ok();
@@ -65,7 +83,7 @@ impl Handler for Router {
             Some(handler) => handler.handle(connection, requests),
             None => {
                 for request in requests.drain(..).filter(|request| !request.is_oneway()) {
-                    let response = refusal(&BrokerError::Opening).answers(&request);
+                    let response = self.not_open(&request).answers(&request);
                     SafeFailure::of(&request).respond(connection, response);
                 }
             }

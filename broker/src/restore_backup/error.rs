@@ -39,7 +39,7 @@ pub(crate) enum BackupError {
     SeparateLog { log: PathBuf, root: PathBuf },
     #[error(
         "{name} at {leader} was not restored since this store last ran, so this store may have the last copy of its messages: restore \
-         {name} first. To replace only this store, see \"Replace a machine\" in docs/operations.md"
+         {name} first. To replace only this store, see docs/operate/replace-a-machine.md"
     )]
     NotRestored { name: String, leader: String },
     #[error(
@@ -61,7 +61,7 @@ pub(crate) enum BackupError {
     StillRuns { name: String, addresses: String },
     #[error(
         "{name} has no leader or master that serves ({reason}), so this store may be the last copy: restore another replica and \
-         start it first. To continue from this store, run mqbroker --beginNewGroup"
+         start it first. To continue without a backup, start the replicas that are left, and run mqadmin doctor"
     )]
     NoLeader { name: String, reason: String },
     #[error("no name server responds: {reason}")]

@@ -13,7 +13,9 @@ use super::broker_log::BrokerLog;
 use super::error::OperationError;
 use super::local::{self, HaRole, LocalLog, LocalParts, StateFiles};
 use super::owner::{LogOwner, StoreOrigin};
-use super::raft::{self, GroupClock, LogStart, RaftReplica, ReplicaAddresses, ReplicaParts, VersionTable};
+use super::raft::{
+    self, GroupClock, LogStart, RaftReplica, ReplicaAddresses, ReplicaParts, VersionTable, Waiting,
+};
 use crate::state::Tables;
 
 /// The reserve of a store is this part of a segment, and no less than these bytes. It holds a checkpoint, and new files of some queues.
@@ -24,6 +26,8 @@ const RESERVE_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub struct LogPorts {
     ha: Option<Listener>,
+    /// What a replica that waits shows on its ports and to the name servers, also before its log is open.
+    pub waiting: Waiting,
 }
 
 impl LogPorts {
@@ -32,7 +36,7 @@ impl LogPorts {
         // A replica has no slaves. Its Raft port is configured, and bound when its log starts.
         let ha =
             if config.raft.enabled { None } else { local::bind_ha(config, port, &network.among_members())? };
-        Ok(Self { ha })
+        Ok(Self { ha, waiting: Waiting::default() })
     }
 
     /// The port for slaves, if this broker accepts any.
@@ -122,6 +126,7 @@ async fn open_replica(opening: Opening, reserve: Arc<Reserve>) -> Result<Opened,
         owner: opening.owner,
         runtime: opening.runtime,
         network: opening.network,
+        waiting: opening.ports.waiting,
         reserve,
     })
     .await?;

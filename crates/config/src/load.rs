@@ -54,6 +54,8 @@ pub struct Config {
     pub tiered: TieredKeys,
     /// The number of brokers in this process, which share its open files. Only the command line sets it.
     pub brokers_in_process: usize,
+    /// The options with which an operator runs `mqbroker` on this store; `None` for the packaged service. Only the command line sets it.
+    pub start_options: Option<Vec<String>>,
 }
 
 impl Default for Config {
@@ -66,6 +68,7 @@ impl Default for Config {
             auth: AuthKeys::default(),
             tiered: TieredKeys::default(),
             brokers_in_process: 1,
+            start_options: None,
         }
     }
 }

@@ -446,6 +446,13 @@ pub const DISPLACED_BROKERS: &str = "displacedBrokers";
 /// A field of the same response: the name server's recent [`Refusal`]s, as JSON.
 pub const REFUSALS: &str = "refusals";
 
+/// A field of the same response: the [`GROUP_VIEW`] of each replica that waits, as a JSON list of texts.
+pub const WAITING_REPLICAS: &str = "waitingReplicas";
+
+/// A field with a replica's `raft_rules::GroupView` as JSON: of QUERY_DATA_VERSION while it waits, and of the response to a RAFT_STATUS
+/// that has the field.
+pub const GROUP_VIEW: &str = "raftGroupView";
+
 /// The prefix of a filter that is an SQL92 expression.
 pub const SQL_PREFIX: &str = "SQL92: ";
 

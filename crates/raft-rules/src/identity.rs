@@ -87,7 +87,7 @@ impl fmt::Display for GroupIdentity {
 }
 
 /// The last entry of a log. Raft prefers the greater one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LogEnd {
     /// The term of the leader that appended it.
     pub term: u64,

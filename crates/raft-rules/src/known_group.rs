@@ -51,7 +51,7 @@ pub enum Verdict {
 }
 
 /// Why a name server refuses a replica. The texts continue "the name server …".
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the texts say it")]
 pub enum Objection {
     #[error("knows the broker name as that of {known}, and this replica belongs to {claimed}")]
@@ -64,34 +64,6 @@ pub enum Objection {
     Behind { committed: Mark },
     #[error("knows the broker name as that of {known}, and this replica's store belongs to no group")]
     NameTaken { known: GroupIdentity },
-}
-
-impl Objection {
-    /// What an operator can do.
-    pub fn advice(self, broker_name: &str) -> String {
-        let (check, forget) = match self {
-            Self::AnotherGroup { .. } => (
-                "Check brokerName, namesrvAddr and the store's volume",
-                "To give the name to this replica's group, stop the other one and",
-            ),
-            Self::Superseded { .. } => (
-                "Move this store away: it may have messages that the new generation lacks. Then add the replica with mqadmin \
-                 addReplica",
-                "That generation takes the name whenever it starts. If it is lost, or was begun by mistake, stop it, move its stores \
-                 away, and",
-            ),
-            Self::Behind { .. } => (
-                "Start the other replicas, and check whether an old copy of a disk was restored. If a replica with that entry cannot \
-                 join any more, stop all and run mqbroker --beginNewGroup on it",
-                "To continue without the missing messages,",
-            ),
-            Self::NameTaken { .. } => (
-                "Check that the store's volume is mounted, and start the other replicas",
-                "To give up that group and begin a new one,",
-            ),
-        };
-        format!("{check}. {forget} run mqadmin forgetBroker -b {broker_name}")
-    }
 }
 
 /// What the name servers say about the past of a replica's group.

@@ -3,6 +3,7 @@
 //!
 //! Raft's proof does not cover them. `testing/model` calls these functions in every state of a small group.
 
+mod diagnosis;
 mod founding;
 mod identity;
 mod known_group;
@@ -10,6 +11,10 @@ mod rejoining;
 mod take_over;
 mod voting_right;
 
+pub use diagnosis::{
+    Activity, Cause, Command, Contact, Damage, Diagnosis, GroupView, LastResort, Peer, Place, ReplicaFacts,
+    Step, Unfit, diagnose, quoted,
+};
 pub use founding::{Bootstrap, Founder, NotFounded, may_found};
 pub use identity::{GroupIdentity, LogEnd, Mark, second_of};
 pub use known_group::{Claim, KnownGroup, Objection, Verdict, Witness};

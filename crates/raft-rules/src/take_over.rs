@@ -41,13 +41,12 @@ pub struct Survey {
 #[expect(missing_docs, reason = "the texts say it")]
 pub enum TakeOverRefused {
     #[error(
-        "the group has a live majority ({alive} of {voters} voters), and needs no recovery: start this replica, or stop the others \
-         first. --force retires them for good"
+        "the group has a live majority ({alive} of {voters} voters) when this replica runs, and --force would retire the others for good"
     )]
     LiveMajority { alive: usize, voters: usize },
     #[error(
-        "n{node} answers, and its log is more recent (up to entry {theirs}, this one up to entry {own}): start this replica again, so \
-         that n{node} can compare too, then stop n{node} and run the command there. --force gives its entries up"
+        "n{node} answers, and its log is more recent (at least up to entry {theirs}, this one up to entry {own}): --force would give its \
+         entries up"
     )]
     BetterSurvivor { node: u64, theirs: u64, own: u64 },
     #[error(
@@ -61,7 +60,7 @@ pub enum TakeOverRefused {
     )]
     Damaged { node: u64, position: u64 },
     #[error(
-        "generation {generation} has taken the group over: move this store away, and add the replica with mqadmin addReplica. \
+        "generation {generation} has taken the group over: move this store away, and start the replica, so that it joins. \
          --rescue makes the store a separate group, so that its messages can be read"
     )]
     Superseded { generation: u64 },

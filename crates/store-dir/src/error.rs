@@ -89,7 +89,7 @@ pub enum ForeignStore {
     )]
     RocksDb { path: PathBuf, config: PathBuf, table: &'static str, file: &'static str },
     #[error(
-        "{} was written by an earlier release, and its group must be recreated: stop all replicas, the leader last, run mqbroker --beginNewGroup with the leader's file, and empty the stores of the others before they start (docs/operations.md)",
+        "{} was written by an earlier release, and its group must be recreated: stop all replicas, the leader last, run mqbroker --beginNewGroup with the leader's file, and empty the stores of the others before they start",
         path.display()
     )]
     EarlierRelease { path: PathBuf },
@@ -99,7 +99,7 @@ pub enum ForeignStore {
     )]
     OtherReplica { path: PathBuf, found: u64, self_id: String },
     #[error(
-        "{} marks this store as a backup, which must not join its old group: run mqbroker --beginNewGroup to restore the group from it, or empty the store (docs/operations.md, Back up and restore)",
+        "{} marks this store as a backup, which must not join its old group: run mqbroker --beginNewGroup to restore the group from it, or empty the store (docs/operate/backup.md)",
         path.display()
     )]
     Backup { path: PathBuf },

@@ -21,13 +21,13 @@ use crate::mark;
 pub enum HalfStore {
     #[error(
         "the commit log in {} {mismatch}, so it does not belong to the store in {}: mount its volume, or correct \
-         storePathCommitLog and storePathRootDir. If the log is lost for good, {} (docs/operations.md, Half a store)",
+         storePathCommitLog and storePathRootDir. If the log is lost for good, {} (docs/operate/recovery.md, Half a store)",
         log.display(), root.display(), after_loss(*role, *mismatch, root)
     )]
     Log { log: PathBuf, root: PathBuf, mismatch: LogMismatch, role: Role },
     #[error(
         "{} holds a commit log, and {} has nothing that belongs to it: mount its volume, or correct storePathRootDir and \
-         storePathCommitLog. If that directory is lost for good, {} (docs/operations.md, Half a store)",
+         storePathCommitLog. If that directory is lost for good, {} (docs/operate/recovery.md, Half a store)",
         log.display(), root.display(), after_loss_of_root(*role, root)
     )]
     Root { log: PathBuf, root: PathBuf, role: Role },

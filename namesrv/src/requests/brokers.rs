@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use diagnostics::{RefusalKind, Refused, SECOND_GROUP};
+use diagnostics::{GROUP_VIEW, RefusalKind, Refused, SECOND_GROUP};
 use protocol::body::{
     DataVersion, GetBrokerMemberGroupResponseBody, KVTable, RegisterBrokerBody, TopicConfig,
 };
@@ -265,7 +265,12 @@ pub(super) fn heartbeat(state: &State, command: &RemotingCommand) -> Answer {
 }
 
 /// A replica also reports with this request how far its group has committed, and learns which group has its name.
-pub(super) fn query_data_version(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn query_data_version(state: &State, request: &Request<'_>) -> Answer {
+    let command = request.command;
+    if let Some(view) = command.ext_fields.get(GROUP_VIEW) {
+        state.waiting.lock().note(request.connection.id(), view, state.runtime.now());
+        return Ok(success());
+    }
     let header: QueryDataVersionRequestHeader = command.header()?;
     let asked = DataVersion::from_json(&command.body)?;
     let broker = broker(&header.cluster_name, &header.broker_addr);

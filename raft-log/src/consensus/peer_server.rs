@@ -32,6 +32,7 @@ use crate::net::frame::{
 use crate::net::handshake::{
     CallError, Channel, HELLO_BYTES_MAX, Hello, announce_version, decode_first, encode_first,
 };
+use crate::net::question::write_answer;
 use crate::net::snapshot::{RAW_BYTES_MAX, receive_install, receive_log, receive_state, send_state};
 use crate::repair::serving::Stock;
 use crate::storage::codec;
@@ -322,11 +323,6 @@ async fn serve_control(
             }
         }
     }
-}
-
-async fn write_answer(writer: &mut Writer, answer: &Controlled) -> Result<(), CallError> {
-    let bytes = codec::encode("answer", answer).map_err(|_| CallError::Unexpected)?;
-    Ok(writer.write(FrameType::Controlled, &bytes).await?)
 }
 
 /// Has the log's owner answer a question. The first frame tells this release from one that hangs up at a question.

@@ -3,6 +3,8 @@
 //! `consensus` and `membership::greeting`.
 
 pub(crate) mod connection;
+pub(crate) mod facts;
 pub(crate) mod frame;
 pub(crate) mod handshake;
+pub(crate) mod question;
 pub(crate) mod snapshot;

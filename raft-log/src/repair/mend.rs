@@ -50,6 +50,14 @@ pub(crate) struct Hole {
 }
 
 impl Hole {
+    /// The same for a diagnosis.
+    pub(crate) fn damage(&self) -> raft_rules::Damage {
+        raft_rules::Damage {
+            position: self.range.start,
+            is_shared: self.lacks.values().any(|lack| *lack == Lack::NoCopy),
+        }
+    }
+
     /// Whether waiting is in vain, because every member has answered.
     pub(crate) fn is_final(&self) -> bool {
         !self.lacks.values().any(|lack| matches!(lack, Lack::Silent(_)))

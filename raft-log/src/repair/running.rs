@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use raft_rules::Damage;
 
-use crate::error::{GroupError, LogError, SALVAGE};
+use crate::error::{GroupError, LogError};
 use crate::membership::replica::Replica;
 use crate::net::handshake::Caller;
 use crate::repair::mend::{Hole, Mend};
@@ -32,8 +33,10 @@ pub(crate) struct OnlineRepair {
     failed: Mutex<BTreeMap<u64, Failed>>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Failed {
+    /// `None` if its messages have expired, or the disk has failed.
+    damage: Option<Damage>,
     tried: Instant,
     logged: Instant,
 }
@@ -41,6 +44,11 @@ struct Failed {
 impl OnlineRepair {
     pub(crate) fn new(caller: Caller) -> Self {
         Self { caller, busy: Default::default(), attempts: AtomicUsize::new(0), failed: Mutex::default() }
+    }
+
+    /// The first damage that the last attempts have left.
+    pub(crate) fn unrepaired(&self) -> Option<Damage> {
+        self.failed.lock().values().find_map(|failed| failed.damage.clone())
     }
 
     /// Repairs what readers report, and tries again where that failed. Runs as long as the log does.
@@ -93,8 +101,10 @@ impl OnlineRepair {
         let _busy = self.busy.lock().await;
         let start = replica.log.segments().segment_start(from.position);
         let outcome = self.mend(replica, from, suspects).await;
+        let hole = outcome.iter().flatten().find(|hole| !(hole.is_classic && hole.is_final()));
+        let damage = hole.filter(|hole| hole.expired_before().is_none()).map(Hole::damage);
         let remains = match &outcome {
-            Ok(holes) => holes.iter().find(|hole| !(hole.is_classic && hole.is_final())).map(advice),
+            Ok(_) => hole.map(|hole| format!("{hole}. Check this disk")),
             Err(error) => Some(format!("the log cannot be repaired at {start}: {error}")),
         };
         let (mut failed, now) = (self.failed.lock(), replica.runtime.now());
@@ -104,7 +114,7 @@ impl OnlineRepair {
             if logged.is_none() {
                 tracing::error!("{remains}");
             }
-            failed.insert(start, Failed { tried: now, logged: logged.unwrap_or(now) });
+            failed.insert(start, Failed { damage, tried: now, logged: logged.unwrap_or(now) });
         }
         outcome
     }
@@ -164,22 +174,6 @@ impl OnlineRepair {
             PeerLog::new(node, member, acked)
         };
         members.into_iter().map(peer).collect()
-    }
-}
-
-/// What an operator reads about a hole.
-pub(crate) fn advice(hole: &Hole) -> String {
-    if hole.expired_before().is_some() {
-        format!("{hole}. These messages have expired. Check this disk")
-    } else if hole.is_final() {
-        format!(
-            "{hole}. If the other members serve, start this replica with an empty disk. \
-             Otherwise {SALVAGE}"
-        )
-    } else {
-        format!(
-            "{hole}. Waiting for the members that do not answer: start them. If they are lost for good, {SALVAGE}"
-        )
     }
 }
 

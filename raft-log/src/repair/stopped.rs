@@ -12,19 +12,23 @@ use disk::{Bug, Disk, Segments, planted};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
+use raft_rules::{Activity, ReplicaFacts};
 
 use crate::config::RaftLogConfig;
 use crate::error::{GroupError, LogError};
 use crate::membership::greeting_limit::{ALL_MAX, GreetingLimit, NotGreeted};
 use crate::net::connection::Connection;
-use crate::net::frame::{Control, FrameType, Held};
+use crate::net::facts::{FACTS_QUESTION, ask_peers};
+use crate::net::frame::{Control, Controlled, FrameType, Held};
 use crate::net::handshake::{
     CallError, Caller, Channel, HELLO_BYTES_MAX, Hello, Welcome, decode_first, encode_first,
 };
+use crate::net::question::write_answer;
+use crate::net::snapshot::send_state;
 use crate::repair::deleted_segments::expire_stopped;
 use crate::repair::mend::{Hole, Mend, Repaired};
 use crate::repair::peer_log::{Lack, PeerLog};
-use crate::repair::running::{advice, give_up_classic};
+use crate::repair::running::give_up_classic;
 use crate::repair::serving::Stock;
 use crate::repair::stopped_log::{Damage, StoppedLog};
 use crate::repair::{ASK_AGAIN, SAY_AGAIN};
@@ -95,13 +99,23 @@ pub fn repair_serving<'a>(
             biased;
             outcome = repair.run() => outcome?,
             () = serve(listener.filter(|_| !planted(Bug::RepairServesNobody)), &caller, &shown) => {}
+            () = keep_diagnosing(config, &caller, &shown) => {}
         }
+        config.waiting.end();
         Ok(repair.repaired)
     })
 }
 
 /// What the other members are served.
-type Shown = Mutex<Option<(Stock, Members)>>;
+#[derive(Clone)]
+struct Served {
+    stock: Stock,
+    members: Members,
+    /// They name damage once an attempt to repair it has failed.
+    facts: ReplicaFacts,
+}
+
+type Shown = Mutex<Option<Served>>;
 
 struct Repair<'a> {
     config: &'a RaftLogConfig,
@@ -129,6 +143,7 @@ impl Repair<'_> {
         let segments = self.log.pieces.segments.clone();
         let (mut members, mut reported) = (Members::default(), BTreeSet::new());
         let (mut say_at, mut has_read_on) = (self.config.runtime.now(), false);
+        let (mut facts, mut stuck_at) = (ReplicaFacts::default(), None);
         loop {
             let damage = self.log.damage()?;
             reported.extend(segments.take_repair_requests());
@@ -136,9 +151,10 @@ impl Repair<'_> {
             let first = damage.map(|damage| damage.position).or_else(|| segments.unreadable());
             let Some(position) = first.or_else(|| reported.first().copied()) else { return Ok(()) };
             if members.nodes.is_empty() {
-                members = self.log.members(damage.map_or(0, |damage| damage.until))?;
+                (members, facts) = self.log.facts(damage.map_or(0, |damage| damage.until))?;
             }
-            self.show(damage, &members);
+            facts.damage.take_if(|_| stuck_at != Some(position));
+            self.show(damage, &members, &facts);
             let (start, end) = (segments.segment_start(position), self.log.pieces.segment_end(position));
             let suspects: BTreeSet<u64> = reported.range(start..end).copied().collect();
             let (repaired, holes) = self.mend(position, damage, &members, suspects.clone()).await?;
@@ -166,7 +182,8 @@ impl Repair<'_> {
                 if self.drop_if_agreed(hole, damage, &members)? {
                     return Ok(());
                 }
-                if !std::mem::replace(&mut has_read_on, hole.is_final()) && hole.is_final() {
+                let may_stay = hole.is_final() || hole.damage().is_shared;
+                if !std::mem::replace(&mut has_read_on, may_stay) && may_stay {
                     // A salvage then loses only what no member has.
                     for start in (end..damage.until).step_by(segments.segment_bytes() as usize) {
                         self.mend(start, Some(damage), &members, BTreeSet::new()).await?;
@@ -176,15 +193,17 @@ impl Repair<'_> {
             if hole.lacks.is_empty() {
                 return Err(LogError::LastCopy { position: hole.range.start }.into());
             }
+            (facts.damage, stuck_at) = (Some(hole.damage()), Some(position));
+            self.show(damage, &members, &facts);
             if self.config.runtime.now() >= say_at {
                 say_at = self.config.runtime.now() + SAY_AGAIN;
-                tracing::error!("this replica neither starts nor votes: {}", advice(hole));
+                tracing::error!("this replica neither starts nor votes: {hole}");
             }
             tokio::time::sleep(ASK_AGAIN).await;
         }
     }
 
-    fn show(&self, damage: Option<Damage>, members: &Members) {
+    fn show(&self, damage: Option<Damage>, members: &Members, facts: &ReplicaFacts) {
         let had = damage.filter(|damage| damage.is_durable || damage.is_committed);
         let stock = Stock {
             pieces: self.log.pieces.clone(),
@@ -194,7 +213,8 @@ impl Repair<'_> {
             end: u64::MAX,
             beyond: Held::Never { is_sure: false },
         };
-        *self.shown.lock() = Some((stock, members.clone()));
+        let facts = ReplicaFacts { activity: Activity::AwaitsRepair, ..facts.clone() };
+        *self.shown.lock() = Some(Served { stock, members: members.clone(), facts });
     }
 
     /// One attempt at the segment that holds `position`.
@@ -306,7 +326,23 @@ fn verdict(hole: &Hole, damage: Damage, members: &Members, own: u64) -> Verdict 
     }
 }
 
-/// Serves the members that repair their logs, and hangs up on all other callers: for them this replica is down. Never returns.
+/// Publishes what this replica sees while its repair is stuck. Never returns.
+async fn keep_diagnosing(config: &RaftLogConfig, caller: &Caller, shown: &Shown) {
+    let since = config.runtime.now();
+    loop {
+        tokio::time::sleep(2 * ASK_AGAIN).await;
+        let stuck = shown.lock().clone().filter(|served| served.facts.damage.is_some());
+        match stuck {
+            Some(Served { members, facts, .. }) => {
+                let view = ask_peers(caller, facts, &members.nodes, |_| None).await;
+                config.waiting.publish(view, config.runtime.now() - since);
+            }
+            None => config.waiting.end(),
+        }
+    }
+}
+
+/// Serves the members that repair their logs or ask for facts, and hangs up on all other callers: for them this replica is down. Never returns.
 async fn serve(listener: Option<Listener>, own: &Caller, shown: &Shown) {
     let Some(listener) = listener else { return std::future::pending().await };
     let (mut acceptor, limit) = (Acceptor::new(listener, 2 * ALL_MAX), GreetingLimit::default());
@@ -334,8 +370,8 @@ async fn serve_one(
         tokio::time::timeout(GREETING_TIMEOUT, reader.read()).await.map_err(|_| CallError::TimedOut)?;
     let (FrameType::Hello, payload) = greeting? else { return Err(CallError::Unexpected) };
     let hello: Hello = decode_first(&payload)?;
-    let stock = || shown.lock().as_ref().map(|(stock, _)| stock.clone()).ok_or(CallError::Unexpected);
-    let known = shown.lock().as_ref().and_then(|(_, members)| Some(members.nodes.get(&hello.from)?.store));
+    let stock = || shown.lock().as_ref().map(|served| served.stock.clone()).ok_or(CallError::Unexpected);
+    let known = shown.lock().as_ref().and_then(|served| Some(served.members.nodes.get(&hello.from)?.store));
     // The same proof as a running replica wants: see `membership::greeting`.
     let is_member =
         known.is_some_and(|store| store != 0 && store == hello.from_store) || hello.to_store == own.store;
@@ -355,6 +391,13 @@ async fn serve_one(
             }
             (FrameType::Control, Ok(Control::Entries { position, .. })) => {
                 stock()?.send_entries(&mut writer, position).await?;
+            }
+            (FrameType::Control, Ok(Control::Question(question))) if question == FACTS_QUESTION => {
+                let facts = serde_json::to_vec(&shown.lock().as_ref().map(|served| &served.facts))
+                    .expect("it has no maps");
+                write_answer(&mut writer, &Controlled::Understood).await?;
+                write_answer(&mut writer, &Controlled::Answer { bytes: facts.len() as u64 }).await?;
+                send_state(&mut writer, &facts).await?;
             }
             _ => return Err(CallError::Unexpected),
         }

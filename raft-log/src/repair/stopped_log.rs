@@ -7,9 +7,11 @@
 use std::sync::Arc;
 
 use disk::{Bug, Disk, Segments, boot_id, planted};
+use raft_rules::{LogEnd, Peer, ReplicaFacts};
 
 use crate::config::RaftLogConfig;
 use crate::error::LogError;
+use crate::membership::group_file::GroupFile;
 use crate::membership::vote_eligibility::{Past, VoteEligibility};
 use crate::repair::mend::{LOST_BYTE, SegmentRepair};
 use crate::storage::codec;
@@ -18,7 +20,7 @@ use crate::storage::entry_header::{
 };
 use crate::storage::log::position_of;
 use crate::storage::manifest::{Manifest, ManifestFile};
-use crate::storage::members::Members;
+use crate::storage::members::{Member, Members};
 use crate::storage::pieces::Pieces;
 use crate::storage::recovery::{Recovered, Start, skip_filler, walk_on};
 use crate::storage::recovery_checkpoints::RecoveryCheckpoints;
@@ -135,6 +137,36 @@ impl<'a> StoppedLog<'a> {
 
     /// The newest members that the sound entries name, also those behind damage up to `until`; or else the snapshot.
     pub(crate) fn members(&self, until: u64) -> Result<Members, LogError> {
+        Ok(self.read_on(until)?.0)
+    }
+
+    /// The same, and what this replica would say of itself if it ran.
+    pub(crate) fn facts(&self, until: u64) -> Result<(Members, ReplicaFacts), LogError> {
+        let ((members, last), directory) = (self.read_on(until)?, &self.config.directory);
+        let peer = |(node, member): (&u64, &Member)| Peer {
+            node: *node,
+            address: member.address.clone(),
+            is_member: true,
+            is_voter: members.voters.last().is_some_and(|voters| voters.contains(node)),
+            ..Peer::default()
+        };
+        let eligibility = SlotFile::open(&**self.disk, &directory.join("vote_eligibility"))?;
+        let mut facts = ReplicaFacts {
+            node: self.config.node,
+            identity: GroupFile::open(self.disk.clone(), directory).identity(),
+            last: last.map(LogEnd::from),
+            may_lack_entries: self.lost_power
+                || VoteEligibility::open(eligibility, Past::Member)?.lacks_entries(),
+            peers: members.nodes.iter().map(peer).collect(),
+            ..self.config.facts.clone()
+        };
+        facts.add_configured(self.config.peer_addresses.clone());
+        Ok((members, facts))
+    }
+
+    /// The newest members, and the last sound entry.
+    fn read_on(&self, until: u64) -> Result<(Members, Option<EntryId>), LogError> {
+        let mut last = self.found.last;
         let (mut newest, mut position) = (self.found.index.membership_at(u64::MAX), self.found.end);
         while let Some(header) = self.pieces.find_entry(position, until)? {
             let mut here = Start::at(header.position);
@@ -142,6 +174,7 @@ impl<'a> StoppedLog<'a> {
                 if piece.header.is_some_and(|header| header.kind == EntryKind::Membership) {
                     newest = Some(piece.position);
                 }
+                last = last.max(piece.header.map(|header| header.id));
                 here = piece.next;
             }
             position = here.position;
@@ -149,9 +182,12 @@ impl<'a> StoppedLog<'a> {
         if let Some(position) = newest
             && let Some(piece) = self.pieces.at(Start::at(position))?.filter(|piece| piece.header.is_some())
         {
-            return codec::decode("members", &piece.bytes[ENTRY_HEADER_BYTES..]);
+            return Ok((codec::decode("members", &piece.bytes[ENTRY_HEADER_BYTES..])?, last));
         }
-        Ok(self.snapshots()?.current().map(|snapshot| snapshot.members.members.clone()).unwrap_or_default())
+        Ok((
+            self.snapshots()?.current().map(|snapshot| snapshot.members.members.clone()).unwrap_or_default(),
+            last,
+        ))
     }
 
     pub(crate) fn snapshots(&self) -> Result<Snapshots, LogError> {

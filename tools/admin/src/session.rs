@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use auth::Credentials;
 use daemon::Properties;
-use diagnostics::{LOST_BROKERS, LostBroker};
+use diagnostics::{LOST_BROKERS, LostBroker, WAITING_REPLICAS};
 use jiff::tz::TimeZone;
 use net::{ClientTls, Network, Tls};
 use protocol::body::{Body, BrokerData, ClusterInfo, TopicRouteData};
 use protocol::header::route_request;
 use protocol::name_servers::addresses;
 use protocol::{Header, RemotingCommand, RequestCode, ResponseCode};
+use raft_rules::GroupView;
 use remoting::{ClientConfig, NoRequests, RemotingClient};
 
 use crate::error::AdminError;
@@ -214,6 +215,15 @@ pub(crate) fn lost_request() -> RemotingCommand {
 /// The broker names that are down, in the response to that.
 pub(crate) fn lost_in(response: &RemotingCommand) -> BTreeMap<String, LostBroker> {
     response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok()).unwrap_or_default()
+}
+
+/// What the replicas that wait have reported, in the same response.
+pub(crate) fn waiting_in(response: &RemotingCommand) -> Vec<GroupView> {
+    let reports = response
+        .ext_fields
+        .get(WAITING_REPLICAS)
+        .and_then(|all| serde_json::from_str::<Vec<String>>(all).ok());
+    reports.iter().flatten().filter_map(|report| serde_json::from_str(report).ok()).collect()
 }
 
 /// The credentials of the tools on this machine: `conf/tools.yml` under ROCKETMQ_HOME, or under the working directory.

@@ -117,7 +117,7 @@ pub(super) async fn take_in(replica: Arc<RaftReplica>) {
                 if !taken.is_empty() {
                     tracing::error!(
                         peers = ?taken,
-                        "dLegerPeers names replicas that are not members and have messages or a group of their own, so nothing is replicated to them: empty their stores, and they will join"
+                        "dLegerPeers names replicas that are not members and have messages or a group of their own, so nothing is replicated to them: move their stores away, and they will join"
                     );
                 }
                 logged = taken;

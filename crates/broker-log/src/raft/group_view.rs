@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use protocol::body::{HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo};
-use raft_log::{Outcast, PeerStatus, Role};
+use raft_log::{PeerStatus, Role};
 
 use super::group_history::Failover;
 use super::replica::RaftReplica;
@@ -78,33 +78,6 @@ impl RaftReplica {
             ha_connection_info: followers,
             ..info
         }
-    }
-}
-
-/// What an operator has to do for a replica that its group does not accept; `node` is its name.
-pub(super) fn advice(outcast: Outcast, node: &str) -> String {
-    match outcast {
-        Outcast::StoreReplaced => format!(
-            "this replica cannot join its group: its disk is new, and the group waits for the old one. If the old disk is \
-             lost, run mqadmin removeReplica -b <a living replica> -i {node}, then mqadmin addReplica -b <the same> -i {node} -a <its \
-             Raft address>. For a standby, run only the second command, with --standby"
-        ),
-        Outcast::HoldsRecords => {
-            "this replica cannot join its group: the group was formed without it, and it holds messages of its own. To begin \
-             the group with these messages, stop all replicas, empty the stores of the others, and start this one first. To give \
-             them up, empty its own store, so that it gets the group's"
-                .to_owned()
-        }
-        Outcast::Retired { generation } => format!(
-            "this replica is retired: generation {generation} has taken its group over. Keep its store, which may have the only copy \
-             of messages. To read them, give it name servers of its own, and run mqbroker --beginNewGroup --rescue. To use the replica \
-             again, move the store away, and add {node} to the new generation"
-        ),
-        Outcast::NotAMember => format!(
-            "this replica is not a member of its group, and receives no messages: add {node} to dLegerPeers in the files of \
-             the members and restart them, or run mqadmin addReplica -b <a member> -i {node} -a <its Raft address>, with \
-             --standby for a standby"
-        ),
     }
 }
 

@@ -6,7 +6,6 @@ use protocol::body::{RaftPeerStatus, RaftStatusBody};
 use raft_log::{GroupError, Role};
 use raft_rules::GroupIdentity;
 
-use super::group_view::advice;
 use super::integrity::{IntegrityStatus, Standing};
 use super::questions::Fitness;
 use super::replica::RaftReplica;
@@ -49,7 +48,6 @@ impl RaftReplica {
         let (applied, applied_position) = self.log.applied();
         let (last, committed) = with_applied(status.last, status.committed, applied);
         let (integrity, identity) = (self.integrity(), self.group_identity());
-        let needs = status.outcast.map(|why| advice(why, &name(self.number)));
         let lag = status.is_standby(self.number).then(|| self.log.lag());
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         RaftStatusBody {
@@ -69,7 +67,7 @@ impl RaftReplica {
             last_position: signed(status.last_position.max(applied_position)),
             leader: status.leader.map(name).unwrap_or_default(),
             leader_silence_millis: lag.map_or(0, |lag| millis(lag.silence)),
-            needs: needs.or_else(|| self.name_servers.needs()).unwrap_or_default(),
+            needs: self.needs().unwrap_or_default(),
             node: name(self.number),
             on_probation: status.may_not_vote,
             peers: status.peers.iter().map(peer).collect(),

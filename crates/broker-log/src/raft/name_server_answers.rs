@@ -26,10 +26,6 @@ pub(super) struct Heard {
     pub(super) silent_since: BTreeMap<String, Instant>,
     /// What the log was last told.
     pub(super) witness: Witness,
-    /// Since when a name server keeps this replica from serving or voting.
-    pub(super) refused_since: Option<Instant>,
-    /// That refusal in words, once it has lasted.
-    pub(super) needs: Option<String>,
 }
 
 impl Heard {
@@ -48,13 +44,7 @@ impl NameServers {
     pub(super) fn new(addresses: Vec<String>) -> Self {
         let (witness, awaited) = (first_witness(&addresses), addresses.into_iter().collect());
         let (known, forgotten, silent_since) = Default::default();
-        let heard =
-            Heard { awaited, known, forgotten, silent_since, witness, refused_since: None, needs: None };
+        let heard = Heard { awaited, known, forgotten, silent_since, witness };
         Self { heard: Mutex::new(heard), changed: Notify::new() }
-    }
-
-    /// What an operator has to do about a refusal.
-    pub(super) fn needs(&self) -> Option<String> {
-        self.heard.lock().needs.clone()
     }
 }

@@ -3,7 +3,7 @@
 //! Always true: a replica neither votes nor founds a group before each name server has answered or failed to. The record of another
 //! group stops no group that has ever served.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_log::Status;
 use raft_rules::{KnownGroup, Objection, Witness};
@@ -11,8 +11,6 @@ use raft_rules::{KnownGroup, Objection, Witness};
 use super::name_server_answers::Heard;
 use super::replica::RaftReplica;
 
-/// A replica that finds a leader within this time was only starting, or in an election.
-const REPORTED_AFTER: Duration = Duration::from_secs(3);
 /// A name server that is silent for longer is not just restarting.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
@@ -106,21 +104,11 @@ impl RaftReplica {
         }
     }
 
-    /// Judges the answers again, and logs a refusal. Returns whether this replica must not serve as a leader.
-    pub(super) fn is_refused(&self, status: &Status, now: Instant) -> bool {
+    /// Judges the answers again. Returns whether this replica must not serve as a leader.
+    pub(super) fn is_refused(&self, status: &Status) -> bool {
         let mut heard = self.name_servers.heard.lock();
         // The identity may have changed.
         self.tell_log(&mut heard);
-        let refusal = self.refusal(&heard, status).filter(|_| status.ready || status.leader.is_none());
-        let since = refusal.as_ref().map(|_| heard.refused_since.unwrap_or(now));
-        let has_lasted = since.is_some_and(|since| now.saturating_duration_since(since) >= REPORTED_AFTER);
-        let needs = refusal.filter(|_| has_lasted && status.outcast.is_none()).map(|(address, objection)| {
-            format!("name server {address} {objection}. {}", objection.advice(&self.identity.broker))
-        });
-        if let Some(needs) = needs.as_ref().filter(|_| needs != heard.needs) {
-            tracing::error!("{needs}");
-        }
-        (heard.refused_since, heard.needs) = (since, needs);
         self.is_suspended(&heard, status)
     }
 
@@ -140,9 +128,11 @@ impl RaftReplica {
     }
 
     /// The name server that keeps this replica from the routes, from serving, voting or founding a group, and why.
-    fn refusal(&self, heard: &Heard, status: &Status) -> Option<(String, Objection)> {
+    pub(super) fn objection(&self) -> Option<(String, Objection)> {
+        let status = self.log.status().borrow().clone();
+        let heard = self.name_servers.heard.lock();
         let known = heard.groups();
-        let (at, objection) = match (self.claim_at(status), heard.witness) {
+        let (at, objection) = match (self.claim_at(&status), heard.witness) {
             (None, _) => (0, Objection::NameTaken { known: known.first()?.identity }),
             (_, Witness::Saw(committed)) if !status.ready && self.log.is_behind_witness() => (
                 known.iter().position(|known| known.committed == committed)?,

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use config::Config;
 use disk::Disk;
 use net::Network;
-use raft_log::NewGroup;
-use raft_rules::{GroupIdentity, TakeOverRefused};
+use raft_log::{NewGroup, Surveyed};
+use raft_rules::{Diagnosis, GroupIdentity, TakeOverRefused, diagnose};
 use runtime::Runtime;
 use store::Record;
 use store_dir::{Facts, Origin, OwnedStore, Purpose, StoreDir, decide, mark};
 
+use super::diagnosis::configured_facts;
 use super::keys::replica_of;
 use super::legacy_format::{LegacyState, bring_up_to_date};
 use super::salvage::salvage;
@@ -32,6 +33,17 @@ pub struct NewGroupParts<'a> {
     pub legacy_format: &'a (dyn LegacyState + Sync),
     /// The latest generation that the name servers know.
     pub known_generation: u64,
+    /// Whether damaged entries may be given up.
+    pub salvages: bool,
+}
+
+/// A take-over that the other members do not allow.
+#[derive(Debug)]
+pub struct Refused {
+    /// Why.
+    pub why: TakeOverRefused,
+    /// What the group needs once this replica runs again.
+    pub diagnosis: Option<Box<Diagnosis>>,
 }
 
 /// What the answers of the other members decide.
@@ -83,8 +95,8 @@ pub async fn plan_take_over(
     mut directory: StoreDir,
     parts: NewGroupParts<'_>,
     asking: Asking,
-) -> Result<Result<TakeOver<StoreDir>, TakeOverRefused>, OperationError> {
-    let NewGroupParts { config, runtime, network, legacy_format, known_generation } = parts;
+) -> Result<Result<TakeOver<StoreDir>, Refused>, OperationError> {
+    let NewGroupParts { config, runtime, network, legacy_format, known_generation, salvages } = parts;
     if !config.raft.enabled {
         return Err(ReplicaError::NotAReplica.into());
     }
@@ -101,10 +113,21 @@ pub async fn plan_take_over(
 
     // Opening a log completes what a crash has interrupted. The store stays as it is until the members have answered.
     let facts = directory.facts();
-    let stopped = open(&directory.overlay(), facts)?;
+    let stopped = LogParts {
+        facts: configured_facts(config, &config.identity()),
+        ..open(&directory.overlay(), facts)?
+    };
     let (log_config, is_backup) = (stopped.repair_config(), facts.origin == Origin::Backup);
-    let mut survey =
-        raft_log::survey(&log_config, &stopped.disk, &stopped.segments, is_backup, known_generation).await?;
+    let salvages = salvages && asking == Asking::First;
+    let Surveyed { mut survey, view } = raft_log::survey(
+        &log_config,
+        &stopped.disk,
+        &stopped.segments,
+        is_backup,
+        known_generation,
+        salvages,
+    )
+    .await?;
     let mut missing = Vec::new();
     if asking == Asking::First
         && let Err(TakeOverRefused::BetterSurvivor { node, theirs, .. }) = survey.may_take_over()
@@ -120,11 +143,12 @@ pub async fn plan_take_over(
         Asking::Rescue if survey.superseded_by.is_some() || facts.is_rescue => None,
         Asking::Rescue => Some(TakeOverRefused::NotRetired),
     };
-    if let Some(refused) = refused {
-        return Ok(Err(refused));
+    if let Some(why) = refused {
+        return Ok(Err(Refused { why, diagnosis: diagnose(&view).map(Box::new) }));
     }
     drop(stopped);
-    let survivor = survey.survivors.first().filter(|_| asking == Asking::First).map(|survivor| survivor.node);
+    let may_repair = asking == Asking::First && view.own.damage.is_none();
+    let survivor = survey.survivors.first().filter(|_| may_repair).map(|survivor| survivor.node);
     let (config, runtime, network) = (config.clone(), runtime.clone(), network.clone());
     let plan = Box::new(Plan { config, runtime, network, asking, known_generation, survivor, missing });
     Ok(Ok(TakeOver { store: directory, plan }))

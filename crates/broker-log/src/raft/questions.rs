@@ -25,6 +25,8 @@ pub(super) enum Question {
     DeleteExpired,
     /// The answer is the identity of the group, as far as the member knows it.
     Identity,
+    /// The answer is its facts for a diagnosis. The log asks this: see [`raft_log::FACTS_QUESTION`].
+    Facts,
 }
 
 /// How well a member would lead.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use config::{Identity, LiveConfig, RaftPeer, number_of};
 use disk::{Bug, Reserve, Segments, planted};
 use parking_lot::Mutex;
-use raft_log::RaftLog;
+use raft_log::{RaftLog, Waiting};
 use runtime::{Runtime, watch};
 use store::MessageStore;
 use store_dir::OwnedStore;
@@ -66,6 +66,7 @@ pub struct RaftReplica {
     pub(super) led_elsewhere: Mutex<Option<(u64, String)>>,
     pub(super) history: Mutex<GroupHistory>,
     pub(super) name_servers: NameServers,
+    pub(super) waiting: Waiting,
     pub(super) prepared: Mutex<Prepared>,
     /// Where the log was applied when this replica started.
     pub(super) opened_at: u64,

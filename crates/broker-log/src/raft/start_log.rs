@@ -7,7 +7,8 @@ use std::sync::Arc;
 use config::{Config, FlushDiskType, RaftPeer, number_of};
 use disk::{Disk, Segments};
 use net::{Listener, Network};
-use raft_log::{Fatal, FlushMode, RaftLog, RaftLogConfig, RecoveredLog, Repaired, repair_serving};
+use raft_log::{Fatal, FlushMode, RaftLog, RaftLogConfig, RecoveredLog, Repaired, Waiting, repair_serving};
+use raft_rules::ReplicaFacts;
 use runtime::Runtime;
 use store::{MessageStore, Record, SPACER};
 use store_dir::{Facts, mark};
@@ -61,6 +62,8 @@ pub(super) struct LogParts<'a> {
     pub(super) prefix_end: u64,
     pub(super) runtime: &'a Runtime,
     pub(super) network: &'a Network,
+    pub(super) facts: ReplicaFacts,
+    pub(super) waiting: Waiting,
 }
 
 impl<'a> LogParts<'a> {
@@ -75,7 +78,21 @@ impl<'a> LogParts<'a> {
     ) -> Result<Self, OperationError> {
         let (peers, me, number) = members(&config.raft)?;
         let (segments, disk) = (open_segments(config, disk, facts)?, Arc::clone(disk));
-        Ok(Self { config, disk, segments, peers, me, broker, number, prefix_end: 0, runtime, network })
+        let (facts, waiting) = Default::default();
+        Ok(Self {
+            config,
+            disk,
+            segments,
+            peers,
+            me,
+            broker,
+            number,
+            prefix_end: 0,
+            runtime,
+            network,
+            facts,
+            waiting,
+        })
     }
 
     /// Repairs a damaged log before anything is built on it: a store that opens on a log with a hole would take the hole for the
@@ -185,6 +202,8 @@ impl<'a> LogParts<'a> {
             network: self.network.clone(),
             peer_addresses: self.peers.iter().filter_map(address).collect(),
             prefix_end: self.prefix_end,
+            facts: self.facts.clone(),
+            waiting: self.waiting.clone(),
             is_record: Some(is_record),
             version_max: version_max(keys).0,
             flush_interval: self.config.store.flush_interval.duration(),

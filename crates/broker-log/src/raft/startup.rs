@@ -9,7 +9,7 @@ use config::{Config, Identity, LiveConfig, RaftPeer};
 use disk::{Bug, Reserve, Segments, planted};
 use net::Network;
 use parking_lot::Mutex;
-use raft_log::{RaftLog, RecoveredLog, is_of_group};
+use raft_log::{RaftLog, RecoveredLog, Waiting, is_of_group};
 use runtime::{Runtime, watch};
 use store::{Hooks, MessageStore};
 use store_dir::{Origin, OwnedStore, mark};
@@ -18,6 +18,7 @@ use super::absences::Absences;
 use super::answered::AnsweredPart;
 use super::apply::Applier;
 use super::classic_store::{inherit, keep_classic_tables, warn_of_copied_tables};
+use super::diagnosis::configured_facts;
 use super::group_clock::GroupClock;
 use super::leader_state::LeaderState;
 use super::log_start::LogStart;
@@ -47,6 +48,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) runtime: Runtime,
     pub(crate) network: Network,
     pub(crate) reserve: Arc<Reserve>,
+    pub(crate) waiting: Waiting,
 }
 
 /// A log that runs, and what is derived from it.
@@ -69,8 +71,12 @@ impl RaftReplica {
         let prefix_end = parts.adopt_classic_store(&config)?;
         // The log stamps the messages, so it has the store's clock.
         let (broker, runtime) = (&parts.identity.broker, &parts.hooks.runtime);
-        let stopped =
-            LogParts { prefix_end, ..LogParts::open(&config, broker, disk, facts, runtime, &parts.network)? };
+        let stopped = LogParts {
+            prefix_end,
+            facts: configured_facts(&config, &parts.identity),
+            waiting: parts.waiting.clone(),
+            ..LogParts::open(&config, broker, disk, facts, runtime, &parts.network)?
+        };
         stopped.repair_if_damaged().await?;
         let (recovered, store, applier) = stopped.open_repaired(|| parts.recover(&stopped)).await?;
         parts.owner.store_opened(&store, StoreOrigin::Group { classic_until: prefix_end })?;
@@ -166,6 +172,7 @@ impl ReplicaParts {
             led_elsewhere: Mutex::default(),
             history: Mutex::default(),
             name_servers: NameServers::new(config.name_servers()),
+            waiting: self.waiting,
             prepared: Mutex::default(),
             opened_at,
             answered: Mutex::new(AnsweredPart::new(opened_at, self.runtime.now())),

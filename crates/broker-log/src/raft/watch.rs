@@ -7,13 +7,12 @@ use daemon::{Shutdown, Tasks};
 use disk::{Bug, planted};
 use tokio::sync::mpsc;
 
-use super::group_view::advice;
 use super::leader_state::LeaderState;
 use super::replica::RaftReplica;
 use super::role::{self, Act};
 use super::{
-    answers, clock_comparison, comparison, configured_peers, disk_full, group_identity, preferred_leader,
-    rejoining, retention, sick_leader, upgrade,
+    answers, clock_comparison, comparison, configured_peers, diagnosis, disk_full, group_identity,
+    preferred_leader, rejoining, retention, sick_leader, upgrade,
 };
 use crate::state::{Change, Stamp, TableId};
 use crate::{BrokerLog, Leadership, LogOwner};
@@ -55,6 +54,7 @@ pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
         "raft preferred leader",
         preferred_leader::keep_preferred_leading(Arc::clone(replica)),
     );
+    tasks.until_stopped("raft diagnosis", diagnosis::keep_diagnosing(Arc::clone(replica)));
     answers::start(tasks, replica);
     comparison::start(tasks, replica);
     tasks.until_stopped("raft state", keep_saving(Arc::clone(replica)));
@@ -133,7 +133,6 @@ impl Watcher {
             self.look(&seen);
             if seen.outcast != outcast {
                 outcast = seen.outcast;
-                self.log_outcast(outcast);
                 // A retired replica leaves the routes.
                 self.replica.owner.topics_changed();
             }
@@ -182,7 +181,7 @@ impl Watcher {
         if status.ready {
             replica.prepare_identity(status);
         }
-        let is_refused = replica.is_refused(status, now);
+        let is_refused = replica.is_refused(status);
         let address = status.leader.and_then(|leader| replica.addresses.of(leader));
         let before = replica.state.current();
         let elsewhere = self.led_elsewhere(status);
@@ -233,14 +232,6 @@ impl Watcher {
         }
         let (term, leader) = elsewhere.clone()?;
         Some(Leadership::Follows { term, leader: Some(leader) })
-    }
-
-    /// An operator reads the log of the replica that does not work, not that of its leader.
-    fn log_outcast(&self, outcast: Option<raft_log::Outcast>) {
-        match outcast {
-            Some(why) => tracing::error!("{}", advice(why, &self.replica.node_name())),
-            None => tracing::info!("joined the group"),
-        }
     }
 
     /// Proposes what is missing, without waiting for it.

@@ -89,7 +89,7 @@ fn replicas_that_are_all_damaged_repair_each_other_whichever_byte_it_is() {
                 let damaged = (0..).zip(&entries).filter(|(number, _)| number % 3 != node % 3);
                 damaged.for_each(|(_, entry)| flip(&simulation, node, entry.start + at));
             }
-            assert_eq!(simulation.repair_and_start(&ALL, PATIENCE).await, [], "byte {at}");
+            assert_eq!(simulation.repair_and_start(&ALL, PATIENCE).await, [0_u64; 0], "byte {at}");
             assert_all_have(&simulation, &whole).await;
         });
     }
@@ -110,7 +110,7 @@ fn missing_files_short_files_fillers_and_unreadable_pages_are_repaired_on_all_re
         simulation.disks[&1].remove(&file_of(SEGMENT_BYTES)).unwrap();
         simulation.disks[&2].open(&file_of(SEGMENT_BYTES), OpenHow::Write).unwrap().set_len(5000).unwrap();
         simulation.disks[&3].remove(&file_of(2 * SEGMENT_BYTES)).unwrap();
-        assert_eq!(simulation.repair_and_start(&ALL, PATIENCE).await, []);
+        assert_eq!(simulation.repair_and_start(&ALL, PATIENCE).await, [0_u64; 0]);
         assert_all_have(&simulation, &whole).await;
     });
 }
@@ -158,7 +158,7 @@ fn a_replica_waits_for_the_member_that_has_its_damaged_entry_and_elects_nobody_m
                 [victim],
                 "{damaged} {at}"
             );
-            assert_eq!(simulation.repair_and_start(&[leader, victim], PATIENCE).await, []);
+            assert_eq!(simulation.repair_and_start(&[leader, victim], PATIENCE).await, [0_u64; 0]);
             assert_all_have(&simulation, &whole).await;
         });
     }
@@ -173,7 +173,7 @@ fn a_majority_comes_up_with_torn_last_writes() {
             let torn = entries[2].end - 200;
             segments(&simulation, node).1.write_at(torn, &[IoSlice::new(&[0; 200])]).unwrap();
         }
-        assert_eq!(simulation.repair_and_start(&[1, 2], PATIENCE).await, []);
+        assert_eq!(simulation.repair_and_start(&[1, 2], PATIENCE).await, [0_u64; 0]);
         simulation.write(1).await;
     });
 }
@@ -192,7 +192,7 @@ fn a_group_comes_up_by_itself_whatever_a_power_cut_leaves_of_unsynced_writes() {
                 simulation.crash(node).await;
             }
             simulation.fatal.lock().unwrap().clear();
-            assert_eq!(simulation.repair_and_start(&ALL, PATIENCE).await, [], "seed {seed}");
+            assert_eq!(simulation.repair_and_start(&ALL, PATIENCE).await, [0_u64; 0], "seed {seed}");
             assert_all_have(&simulation, &whole).await;
         });
     }
@@ -206,7 +206,7 @@ fn an_entry_that_is_torn_everywhere_is_dropped_although_a_later_write_survived()
             kill_and_lose(&mut simulation, node, &["durable", "committed"]).await;
             segments(&simulation, node).1.write_at(entries[1].start, &[IoSlice::new(&[0; 200])]).unwrap();
         }
-        assert_eq!(simulation.repair_and_start(&ALL, PATIENCE).await, []);
+        assert_eq!(simulation.repair_and_start(&ALL, PATIENCE).await, [0_u64; 0]);
         simulation.write(1).await;
     });
 }

@@ -131,8 +131,12 @@ fn a_standby_takes_nothing_over_beside_a_better_store_that_joined_while_it_was_a
             let disk: Arc<dyn Disk> = Arc::new(simulation.disks[&standby].clone());
             let segments =
                 Arc::new(Segments::open(disk.clone(), "/commitlog".into(), SEGMENT_BYTES).unwrap());
-            let refused =
-                survey(&config, &disk, &segments, false, 0).await.unwrap().may_take_over().unwrap_err();
+            let refused = survey(&config, &disk, &segments, false, 0, false)
+                .await
+                .unwrap()
+                .survey
+                .may_take_over()
+                .unwrap_err();
             assert!(refused.to_string().starts_with(&format!("n{better} answers")), "{refused}");
         });
     }

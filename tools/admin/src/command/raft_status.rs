@@ -5,12 +5,15 @@ use std::collections::{BTreeSet, VecDeque};
 use anyhow::Context;
 use protocol::body::RaftStatusBody;
 use protocol::{RemotingCommand, RequestCode};
+use raft_rules::{GroupView, diagnose};
 
+use crate::broker_options::is_address;
 use crate::call::{Call, Command};
+use crate::doctor::words::one_line;
 use crate::error::AdminError;
 use crate::options::Opt;
 use crate::output::Shown;
-use crate::session::Session;
+use crate::session::{Session, lost_request, waiting_in};
 
 pub(crate) const COMMAND: Command = Command {
     name: "raftStatus",
@@ -24,7 +27,7 @@ pub(crate) const COMMAND: Command = Command {
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let mut failed = None;
-    let mut addresses = VecDeque::from(call.brokers().await?);
+    let mut addresses = VecDeque::from(replicas(&call).await?);
     let mut known: BTreeSet<String> = addresses.iter().cloned().collect();
     while let Some(address) = addresses.pop_front() {
         let request = RemotingCommand::request(RequestCode::RaftStatus);
@@ -44,12 +47,40 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
             }
             // When one replica does not answer, the operator needs the others' view most.
             Err(error) => {
-                writeln!(call.out, "#Replica\t{address}\tno answer: {error}\n")?;
+                let reported = waiting(call.session).await;
+                match reported.iter().find(|view| view.own.address == address).and_then(diagnose) {
+                    Some(needs) => writeln!(
+                        call.out,
+                        "#Replica\t{address}\twaits\n#Needs\t{}\n",
+                        one_line(&needs.to_string())
+                    )?,
+                    None => writeln!(call.out, "#Replica\t{address}\tno answer: {error}\n")?,
+                }
                 failed = Some(error);
             }
         }
     }
     failed.map_or(Ok(()), |error| Err(error).context("not every replica responded"))
+}
+
+/// The addresses that the options name, with those of the replicas that wait and are in no route.
+async fn replicas(call: &Call<'_>) -> anyhow::Result<Vec<String>> {
+    let (listed, name) = (call.brokers().await, call.given.value("b"));
+    if name.is_some_and(is_address) {
+        return listed;
+    }
+    let is_meant = |view: &GroupView| {
+        name == Some(view.own.broker.as_str()) || call.given.value("c") == Some(view.own.cluster.as_str())
+    };
+    let mut unlisted =
+        Vec::from_iter(waiting(call.session).await.into_iter().filter(is_meant).map(|view| view.own.address));
+    let listed = if unlisted.is_empty() { listed? } else { listed.unwrap_or_default() };
+    unlisted.retain(|address| !listed.contains(address));
+    Ok([listed, unlisted].concat())
+}
+
+async fn waiting(session: &Session) -> Vec<GroupView> {
+    session.ask_name_server(lost_request()).await.map(|response| waiting_in(&response)).unwrap_or_default()
 }
 
 async fn is_classic(session: &Session, address: &str) -> bool {

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use daemon::Properties;
-use diagnostics::{DEPARTED_BROKERS, DISPLACED_BROKERS, Diagnostics, LOST_BROKERS, LostBroker, REFUSALS};
+use diagnostics::{
+    DEPARTED_BROKERS, DISPLACED_BROKERS, Diagnostics, GROUP_VIEW, LOST_BROKERS, LostBroker, REFUSALS,
+};
 use futures_util::future::join_all;
 use protocol::body::{
     Body, BrokerData, ClusterInfo, KVTable, TopicConfigSerializeWrapper, TopicList, TopicRouteData,
@@ -20,7 +22,7 @@ use super::group_address::try_address;
 use super::rules::Options;
 use super::snapshot::{Broker, Failure, FailureKind, NameServer, Process, Routes, Snapshot, Tables};
 use crate::error::AdminError;
-use crate::session::{MASTER_ID, Session, read_body};
+use crate::session::{MASTER_ID, Session, read_body, waiting_in};
 use crate::text::now_millis;
 
 /// How long a server may take to respond.
@@ -140,6 +142,7 @@ async fn routes(session: &Session, address: &str) -> Result<Routes, Failure> {
     let refusals = response.ext_fields.get(REFUSALS);
     let displaced = response.ext_fields.get(DISPLACED_BROKERS);
     Ok(Routes {
+        waiting: waiting_in(&response),
         displaced: displaced.and_then(|displaced| serde_json::from_str(displaced).ok()).unwrap_or_default(),
         refusals: refusals.and_then(|refusals| serde_json::from_str(refusals).ok()).unwrap_or_default(),
         brokers: info.broker_addr_table,
@@ -196,7 +199,7 @@ async fn process(server: Server<'_>) -> Result<(Process, Vec<String>), Failure> 
     let (runtime, settings, raft, ha, (diagnostics, ended_ms)) = tokio::join!(
         server.get::<KVTable>(RequestCode::GetBrokerRuntimeInfo),
         server.ask(RemotingCommand::request(RequestCode::GetBrokerConfig)),
-        server.get(RequestCode::RaftStatus),
+        server.ask(RemotingCommand::request(RequestCode::RaftStatus).with_ext(GROUP_VIEW, "true")),
         server.get(RequestCode::GetBrokerHaStatus),
         async { (server.ask(RemotingCommand::request(RequestCode::GetDiagnostics)).await, now_millis()) },
     );
@@ -211,7 +214,11 @@ async fn process(server: Server<'_>) -> Result<(Process, Vec<String>), Failure> 
     };
     // A broker outside a Raft group refuses the request, and so does RocketMQ's.
     match raft {
-        Ok(raft) => process.raft = Some(raft),
+        Ok(response) => {
+            process.raft = server.decode(&response).ok();
+            process.view =
+                response.ext_fields.get(GROUP_VIEW).and_then(|view| serde_json::from_str(view).ok());
+        }
         Err(failure)
             if matches!(
                 failure.kind,

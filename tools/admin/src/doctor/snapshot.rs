@@ -6,6 +6,7 @@ use std::str::FromStr;
 use diagnostics::{Consumer, Departed, Diagnostics, LostBroker, Messages, Refusal, Tiered};
 use protocol::body::{BrokerData, HARuntimeInfo, RaftStatusBody, SubscriptionGroupWrapper, TopicConfig};
 use protocol::topic::is_internal;
+use raft_rules::GroupView;
 
 use super::group_address::BadAddress;
 
@@ -46,6 +47,11 @@ impl Snapshot {
         })
     }
 
+    /// What the replicas that wait have told each name server.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &GroupView> {
+        self.name_servers.iter().flat_map(|server| &server.routes).flat_map(|routes| &routes.waiting)
+    }
+
     /// The brokers whose leader responded.
     pub(super) fn served(&self) -> impl Iterator<Item = (&Broker, &Tables)> + Clone {
         self.brokers.iter().filter_map(|broker| Some((broker, broker.tables.as_ref()?)))
@@ -81,6 +87,8 @@ pub(super) struct Routes {
     pub displaced: BTreeMap<String, String>,
     /// What it has refused recently.
     pub refusals: Vec<Refusal>,
+    /// The replicas that wait, listed or not.
+    pub waiting: Vec<GroupView>,
 }
 
 /// Why a request had no result.
@@ -188,6 +196,8 @@ pub(super) struct Process {
     pub runtime: BTreeMap<String, String>,
     pub settings: BTreeMap<String, String>,
     pub raft: Option<RaftStatusBody>,
+    /// `None` from releases up to 0.4.0.
+    pub view: Option<GroupView>,
     pub ha: Option<HARuntimeInfo>,
     /// `None` from RocketMQ's brokers and from earlier releases.
     pub diagnostics: Option<Diagnostics>,

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+pub(super) use raft_rules::quoted;
+
 /// The most items of a list that are named.
 const NAMED_MAX: usize = 5;
 
@@ -42,15 +44,6 @@ pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
 /// Messages a second.
 pub(super) fn rate(per_second: f64) -> String {
     if per_second < 10.0 { format!("{per_second:.1}/s") } else { format!("{per_second:.0}/s") }
-}
-
-/// A word that a shell passes on unchanged.
-pub(super) fn quoted(word: &str) -> String {
-    let is_plain = |one: char| one.is_ascii_alphanumeric() || "%+,-./:=@_".contains(one);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// A text on one line: names and filters come from clients, and must not pass for a line of the output.

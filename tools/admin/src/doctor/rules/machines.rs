@@ -141,7 +141,7 @@ fn slowness(exam: &mut Exam<'_>, broker: &Broker, process: &Process, diagnostics
     for (reason, ago_ms) in others {
         let summary = format!("gave up its leadership {} ago: {}", span(*ago_ms), reason.replace('_', " "));
         exam.add(Warning.once(reason != "stalls"), "machine-unhealthy", subject(broker, process), summary)
-            .advice("see its log, and docs/operations.md, \"An unhealthy machine\".");
+            .advice("see its log, and docs/operate/recovery.md, \"An unhealthy machine\".");
     }
 }
 

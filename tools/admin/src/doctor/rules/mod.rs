@@ -15,6 +15,7 @@ mod settings;
 mod standbys;
 mod tiered;
 mod topics;
+mod waits;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,7 @@ pub fn examine(snapshot: &Snapshot, options: &Options) -> Vec<Finding> {
     let mut exam =
         Exam { snapshot, groups: &groups, patience_ms: options.patience_ms(), findings: Vec::new() };
     name_servers::check(&mut exam);
+    waits::check(&mut exam);
     replication::check(&mut exam);
     standbys::check(&mut exam);
     group_address::check(&mut exam);

@@ -33,14 +33,16 @@ pub(super) fn check(exam: &mut Exam<'_>) {
             Ok(routes) => disagreement(exam, &server.address, routes, &responding),
         }
     }
-    if let Some((address, _)) =
-        responding.first().filter(|_| snapshot.brokers.is_empty() && snapshot.lost.is_empty())
-    {
+    if let Some((address, _)) = responding.first().filter(|_| {
+        snapshot.brokers.is_empty() && snapshot.lost.is_empty() && snapshot.waiting().next().is_none()
+    }) {
         exam.add(Error, "no-brokers", Subject::default(), "no broker has registered with the name servers")
             .advice(format!("start the brokers, and check that their namesrvAddr includes {address}."));
     }
     flapping(exam);
-    for (name, lost) in snapshot.lost.iter().filter(|_| !responding.is_empty()) {
+    let is_down =
+        |name: &String| !responding.is_empty() && snapshot.waiting().all(|view| view.own.broker != *name);
+    for (name, lost) in snapshot.lost.iter().filter(|(name, _)| is_down(name)) {
         let summary = format!("down for {}: its messages are unavailable", span(lost.ago_ms));
         exam.add(
             Error.once(lost.ago_ms >= exam.patience_ms || snapshot.brokers.is_empty()),
@@ -49,7 +51,7 @@ pub(super) fn check(exam: &mut Exam<'_>) {
             summary,
         )
         .evidence(format!("no name server lists it any more; its last address was {}", lost.address))
-        .advice(format!("start it. If it is gone for good, run mqadmin forgetBroker -b {}.", quoted(name)))
+        .advice(format!("start every process of it that still has its store, and ask again. If all are gone for good, restore a backup, or run mqadmin forgetBroker -b {}.", quoted(name)))
         .on_host(host(&lost.address), "systemctl start mqbroker");
     }
     for broker in &snapshot.brokers {

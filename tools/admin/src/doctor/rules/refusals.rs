@@ -333,11 +333,17 @@ fn registration(exam: &mut Exam<'_>, series: &Series<'_>) {
     let Refusal { group: broker, reason, code, ago_ms, .. } = series.last();
     let subject = if broker.is_empty() { series.subject() } else { Subject::broker(broker) };
     if code == SECOND_GROUP {
+        // Without a leader the diagnosis says which group to keep.
+        if exam.findings.iter().any(|one| one.rule == "no-quorum" && one.broker.as_ref() == Some(broker)) {
+            return;
+        }
         // Its leader tries again every two seconds.
         let summary = "a second Raft group claims this name, and the name servers refuse it";
         exam.add(Error.once(*ago_ms < exam.patience_ms / 4), "registration-conflict", subject, summary)
             .evidence(reason)
-            .advice("stop the replicas of that group, and keep their stores. mqadmin raftStatus on its leader says what else to do.");
+            .advice(
+                "keep its stores. While it is refused, mqadmin raftStatus on its leader says what to do.",
+            );
         return;
     }
     let severity = Error.once(series.is_repeated(exam));

@@ -1,8 +1,8 @@
-//! Rules about the processes of one broker name: the quorum, each replica, and what should be equal on all.
+//! Rules about the processes of one broker name: each replica, and what should be equal on all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{Config, number_of};
+use config::Config;
 use diagnostics::Replication;
 use protocol::body::{RaftPeerStatus, RaftStatusBody};
 
@@ -10,12 +10,10 @@ use super::Exam;
 use crate::doctor::finding::Severity::{Error, Note, Warning};
 use crate::doctor::finding::Subject;
 use crate::doctor::snapshot::{Broker, Process};
-use crate::doctor::words::{host, list, quoted, several, size, span};
+use crate::doctor::words::{host, list, size, span};
 
 /// A replica that lacks so much is behind, if its leader does not say for how long it has been.
 const BEHIND_BYTES: i64 = 16 << 20;
-/// A group without a leader for so long is not in an ordinary election.
-const ELECTION_MS: i64 = 3_000;
 /// Settings that each replica has in its own file, and that should be the same nevertheless.
 const EQUAL_IN_FILES: [&str; 16] = [
     "aclEnable",
@@ -60,85 +58,14 @@ fn lasted(process: &Process) -> Option<&Replication> {
 }
 
 fn raft_group(exam: &mut Exam<'_>, broker: &Broker) {
-    match broker.leader().and_then(|leader| Some((leader, leader.raft.as_ref()?))) {
-        Some((leader, status)) => {
-            for peer in status.peers.iter().filter(|peer| peer.node != status.node && !peer.is_standby) {
-                follower(exam, broker, (leader, status), peer);
-            }
-            too_few_voters(exam, broker, leader, status);
+    if let Some((leader, status)) = broker.leader().and_then(|leader| Some((leader, leader.raft.as_ref()?))) {
+        for peer in status.peers.iter().filter(|peer| peer.node != status.node && !peer.is_standby) {
+            follower(exam, broker, (leader, status), peer);
         }
-        None => no_quorum(exam, broker),
     }
     for process in &broker.processes {
         process.raft.iter().for_each(|status| own_state(exam, broker, process, status));
     }
-}
-
-/// A group that survives no failure, and whose leader is configured with more replicas: a restore or a take-over is half done.
-fn too_few_voters(exam: &mut Exam<'_>, broker: &Broker, leader: &Process, status: &RaftStatusBody) {
-    let voters = status.peers.iter().filter(|peer| peer.is_voter).count();
-    let configured = leader.settings.get("dLegerPeers").map_or("", String::as_str);
-    let peers = configured.split(';').filter_map(|peer| peer.trim().split_once('-'));
-    let absent =
-        peers.filter(|(id, _)| status.peers.iter().all(|peer| number_of(&peer.node) != number_of(id)));
-    let absent = Vec::from_iter(absent.map(|(id, address)| format!("{id} ({address})")));
-    if voters < 3 && !absent.is_empty() {
-        let summary = format!("has {}, so it survives the loss of no replica", several(voters, "voter"));
-        exam.add(Warning, "too-few-voters", Subject::broker(&broker.name), summary)
-            .evidence(format!("in dLegerPeers, but not members: {}", list(absent.iter())))
-            .advice(
-                "start these replicas with empty stores, and they join. After a restore, mqbroker restore --rejoin deletes their old \
-                 stores. After a take-over, move those away: they may have messages that the group lacks. Take replicas that are gone \
-                 for good out of dLegerPeers.",
-            );
-    }
-}
-
-fn no_quorum(exam: &mut Exam<'_>, broker: &Broker) {
-    let replicas = broker.processes.iter().filter_map(|process| Some((process, process.raft.as_ref()?)));
-    if let Some((_, refused)) = replicas.clone().find(|(_, status)| status.needs.contains("forgetBroker")) {
-        let summary = "no leader, so it accepts no messages: its replicas contradict a name server";
-        exam.add(Error, "no-quorum", Subject::broker(&broker.name), summary).advice(&refused.needs);
-        return;
-    }
-    let Some((best, status)) = replicas.clone().max_by_key(|(_, status)| status.last) else { return };
-    let voters: Vec<&RaftPeerStatus> = status.peers.iter().filter(|peer| peer.is_voter).collect();
-    let is_missing = |peer: &&&RaftPeerStatus| replicas.clone().all(|(_, other)| other.node != peer.node);
-    let missing: Vec<&&RaftPeerStatus> = voters.iter().filter(is_missing).collect();
-    let present = voters.len() - missing.len();
-    let leaderless_ms = broker.processes.iter().filter_map(|process| lasted(process)?.leaderless_ms).min();
-    let has_majority = present * 2 > voters.len();
-    let is_electing =
-        has_majority && leaderless_ms.is_none_or(|ms| ms < ELECTION_MS) && lasted(best).is_some();
-    let since = leaderless_ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
-    let summary = format!(
-        "no leader{since}, so it accepts no messages: {present} of {} replicas respond",
-        voters.len()
-    );
-    let finding = exam.add(Error.once(!is_electing), "no-quorum", Subject::broker(&broker.name), summary);
-    if has_majority {
-        let ports = list(voters.iter().map(|peer| &peer.address));
-        finding
-            .advice(format!("check that the replicas reach each other on their Raft ports ({ports}), with the same TLS settings."))
-            .mqadmin("raftStatus", &[("-b", &best.address)]);
-        return;
-    }
-    finding.evidence(format!(
-        "missing: {}",
-        list(missing.iter().map(|peer| format!("{} ({})", peer.node, peer.address)))
-    ));
-    finding.advice(format!(
-        "start the missing replicas. Only if their machines are gone for good, begin a new group from {} with the last command; \
-         the latest acknowledged messages may be lost, and the others are retired. Then add empty replicas with addReplica (docs/operations.md, \"Back up and restore\").",
-        status.node
-    ));
-    missing.iter().for_each(|peer| _ = finding.on_host(host(&peer.address), "systemctl start mqbroker"));
-    finding.last_resort(&format!(
-        "on {}: systemctl stop mqbroker && . /etc/default/mqbroker && runuser -u trireme -- mqbroker $MQBROKER_OPTIONS \
-         --beginNewGroup --brokerName {}; systemctl start mqbroker",
-        host(&best.address),
-        quoted(&broker.name)
-    ));
 }
 
 /// A member as its leader sees it.
@@ -154,7 +81,8 @@ fn follower(
         lasted(leader).map(|known| of(known).get(&peer.node).copied().unwrap_or(0))
     };
     let for_ms = |ms: Option<i64>| ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
-    let runs = broker.processes.iter().any(|process| process.address == peer.broker_address);
+    let runs = broker.processes.iter().any(|process| process.address == peer.broker_address)
+        || exam.snapshot.waiting().any(|view| view.own.address == peer.broker_address);
     let (down_ms, behind_ms) = (since(|known| &known.down_ms), since(|known| &known.behind_ms));
     let has_lasted = |ms: Option<i64>| ms.is_none_or(|ms| ms >= exam.patience_ms);
     let is_planned = is_in_planned_stop(exam, broker, address);
@@ -176,7 +104,7 @@ fn follower(
             ));
         } else {
             finding
-                .advice("start it. If its machine is gone for good, replace it (docs/operations.md, \"Replace a machine\").")
+                .advice("start it. If its machine is gone for good, replace it (docs/operate/replace-a-machine.md).")
                 .on_host(host(address), "systemctl start mqbroker");
         }
         return;
@@ -236,7 +164,7 @@ fn own_state(exam: &mut Exam<'_>, broker: &Broker, process: &Process, status: &R
                 .advice("start, upgrade or remove the third replica.")
                 .mqadmin("raftStatus", &[("-b", &process.address)])
         }
-        "incomplete" => {
+        "incomplete" if broker.leader().is_some() => {
             let bytes = process.diagnostics.as_ref().map_or(0, |facts| facts.replication.missing_bytes);
             let summary = format!("lacks the first {} of its group's log, and serves nothing", size(bytes));
             exam.add(Error, "replica-incomplete", subject(), summary)
@@ -254,29 +182,7 @@ fn own_state(exam: &mut Exam<'_>, broker: &Broker, process: &Process, status: &R
         }
         _ => {}
     }
-    if !status.needs.is_empty() {
-        let finding = exam
-            .add(Warning, "replica-needs-operator", subject(), "takes no part in its group")
-            .advice(&status.needs);
-        let configured = process.settings.get("dLegerPeers").map_or("", String::as_str);
-        let own =
-            configured.split(';').find_map(|peer| peer.trim().strip_prefix(&format!("{}-", status.node)));
-        if let Some(own) = own.filter(|_| status.needs.contains("addReplica")) {
-            let mut peers =
-                broker.processes.iter().flat_map(|process| &process.raft).flat_map(|raft| &raft.peers);
-            if peers.any(|peer| peer.node == status.node && peer.is_standby) {
-                finding.mqadmin(
-                    "addReplica --standby",
-                    &[("-b", &broker.address()), ("-i", &status.node), ("-a", &own)],
-                );
-                return;
-            }
-            if status.needs.contains("removeReplica") {
-                finding.mqadmin("removeReplica", &[("-b", &broker.address()), ("-i", &status.node)]);
-            }
-            finding.mqadmin("addReplica", &[("-b", &broker.address()), ("-i", &status.node), ("-a", &own)]);
-        }
-    } else if status.on_probation {
+    if status.on_probation && broker.leader().is_some() {
         exam.add(
             Note,
             "replica-not-voting",

@@ -1,0 +1,202 @@
+//! What replicas tell each other, the name servers and the tools about themselves. It travels as JSON, and decides no vote.
+
+use serde::{Deserialize, Serialize};
+
+use crate::identity::{GroupIdentity, LogEnd, Mark};
+use crate::known_group::Objection;
+
+/// A group as one replica sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupView {
+    /// That replica.
+    pub own: ReplicaFacts,
+    /// The others that answer.
+    pub others: Vec<ReplicaFacts>,
+}
+
+/// One replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaFacts {
+    /// Its cluster.
+    pub cluster: String,
+    /// Its broker name.
+    pub broker: String,
+    /// Its node.
+    pub node: u64,
+    /// Where it takes the requests of tools; empty if that is unknown.
+    pub address: String,
+    /// The options of its `mqbroker`; `None` for the packaged service.
+    pub options: Option<Vec<String>>,
+    /// The directories of its store.
+    pub directories: Vec<String>,
+    /// Whether it reports no facts, so that these are inferred.
+    pub is_inferred: bool,
+    /// Its group, as far as it knows.
+    pub identity: GroupIdentity,
+    /// Whether it belongs to that group.
+    pub place: Place,
+    /// What it does there.
+    pub activity: Activity,
+    /// For how long it has been waiting.
+    pub waited_ms: u64,
+    /// Its last sound entry, also behind damage.
+    pub last: Option<LogEnd>,
+    /// Whether it does not vote, because it may lack entries that it acknowledged.
+    pub may_lack_entries: bool,
+    /// Damage that no member has repaired.
+    pub damage: Option<Damage>,
+    /// Why it would not serve as a leader.
+    pub unfit: Option<Unfit>,
+    /// The last committed entry that the name servers saw.
+    pub witnessed: Option<Mark>,
+    /// The name server that refuses it, and why.
+    pub objection: Option<(String, Objection)>,
+    /// The members of its group and the peers of its configuration, itself included.
+    pub peers: Vec<Peer>,
+}
+
+/// Whether a replica belongs to the group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Place {
+    /// It has the store by which the group knows it.
+    #[default]
+    Member,
+    /// Its store belongs to no group.
+    Empty,
+    /// The group knows it by another store.
+    Replaced,
+    /// The group was formed without it, and it has a classic store's messages.
+    HoldsRecords,
+    /// The group does not know it.
+    NotAMember,
+    /// A later generation has taken the group over.
+    Retired,
+    /// It belongs to a group that does not know the replica that asks.
+    Undisclosed,
+}
+
+/// What a replica does.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Activity {
+    /// It hears from no leader.
+    #[default]
+    Waits,
+    /// It does not start before its log is repaired.
+    AwaitsRepair,
+    /// It hears from a leader.
+    Follows,
+    /// It is the leader, and does not serve.
+    Elected,
+    /// It is the leader, and serves.
+    Serves,
+}
+
+/// The first damage in a log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Damage {
+    /// Where it begins.
+    pub position: u64,
+    /// Whether another member has had the entry, and has no intact copy either.
+    pub is_shared: bool,
+}
+
+/// Why a replica serves nothing from its store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unfit {
+    /// It lacks the first segments of its group's log.
+    Incomplete,
+    /// Its queues or tables differ from another replica's.
+    Diverged,
+}
+
+/// A member or a configured peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Peer {
+    /// Its node.
+    pub node: u64,
+    /// Its Raft address.
+    pub address: String,
+    /// Whether the log names it.
+    pub is_member: bool,
+    /// Whether it has a vote.
+    pub is_voter: bool,
+    /// Whether it stays without one.
+    pub is_standby: bool,
+    /// What came of the last call.
+    pub contact: Contact,
+}
+
+/// What came of a call to a peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Contact {
+    /// There was none.
+    #[default]
+    Unasked,
+    /// It answers.
+    Answers,
+    /// It cannot be reached.
+    Silent,
+    /// It refuses the call, because it has another value of this setting.
+    Differs(String),
+}
+
+impl GroupView {
+    /// Joins the views of several replicas into that of the most recent member. What a replica says of itself counts first.
+    pub fn joined(views: &[Self]) -> Option<Self> {
+        let rank = |one: &&ReplicaFacts| {
+            (one.place == Place::Member, one.place != Place::Retired, one.identity.generation, one.recency())
+        };
+        let own = views.iter().map(|view| &view.own).max_by_key(rank)?.clone();
+        let is_of_group = |view: &&Self| {
+            let theirs = view.own.identity;
+            theirs.id == 0
+                || (!theirs.differs_from(own.identity) && theirs.generation == own.identity.generation)
+        };
+        let views = views.iter().filter(is_of_group);
+        let mut others: Vec<ReplicaFacts> = Vec::new();
+        for one in views.clone().map(|view| &view.own).chain(views.flat_map(|view| &view.others)) {
+            if one.node != own.node && others.iter().all(|known| known.node != one.node) {
+                others.push(one.clone());
+            }
+        }
+        Some(Self { own, others })
+    }
+
+    /// All replicas that run.
+    pub fn all(&self) -> impl Iterator<Item = &ReplicaFacts> + Clone {
+        std::iter::once(&self.own).chain(&self.others)
+    }
+}
+
+impl ReplicaFacts {
+    /// Whether its log has damage that no member has repaired.
+    pub fn is_damaged(&self) -> bool {
+        self.damage.is_some() || self.activity == Activity::AwaitsRepair
+    }
+
+    /// Adds the peers of its configuration. Their addresses replace those in the log.
+    pub fn add_configured(&mut self, configured: impl IntoIterator<Item = (u64, String)>) {
+        for (node, address) in configured {
+            match self.peers.iter_mut().find(|peer| peer.node == node) {
+                Some(peer) => peer.address = address,
+                None => self.peers.push(Peer { node, address, ..Peer::default() }),
+            }
+        }
+        self.peers.sort_by_key(|peer| peer.node);
+    }
+
+    pub(super) fn peer(&self, node: u64) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.node == node)
+    }
+
+    /// Greater for the replica from which a group loses less. One that waits for a repair and names no last entry comes first: the
+    /// others would have repaired it if they had as much.
+    pub(super) fn recency(&self) -> impl Ord + use<> {
+        let is_ahead = self.is_inferred && self.is_damaged();
+        (is_ahead, self.last, !self.is_damaged(), self.unfit.is_none(), std::cmp::Reverse(self.node))
+    }
+}

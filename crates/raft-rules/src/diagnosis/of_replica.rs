@@ -1,0 +1,98 @@
+//! The troubles of one replica, which do not depend on whether its group has a majority.
+
+use super::advice::{Cause, Command, Diagnosis, Step, listed};
+use super::facts::{Activity, Place, ReplicaFacts};
+use crate::known_group::Objection;
+
+pub(super) fn retired(own: &ReplicaFacts) -> Diagnosis {
+    let why = format!(
+        "n{} is retired: a later generation has taken its group over. Keep its store, which may have the only copy of messages: \
+         with name servers of its own, mqbroker --beginNewGroup --rescue makes them readable",
+        own.node
+    );
+    let mut step = own.move_store_away();
+    step.what += ", so that it joins the new generation once that runs";
+    Diagnosis::new(Cause::Outside, why, step)
+}
+
+/// A replica beside a group that serves, or that does not tell it. `leader` is known only to members and tools.
+pub(super) fn outside(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Option<Diagnosis> {
+    let node = format!("n{}", own.node);
+    let known = leader.and_then(|leader| leader.peer(own.node)).filter(|peer| peer.is_member);
+    let group = leader.map_or_else(|| own.broker.clone(), ReplicaFacts::target);
+    let address = own.peer(own.node).map_or("RAFT_ADDRESS", |peer| &peer.address);
+    let mut add = vec!["addReplica", "-b", &group, "-i", &node, "-a", address];
+    add.extend(known.is_some_and(|peer| peer.is_standby).then_some("--standby"));
+    let add = Command::mqadmin(&add);
+    let (why, step) = match own.place {
+        Place::Replaced if leader.is_none() => (
+            format!("{node} has another store than its group knows, and no leader has taken it in"),
+            Step::new(
+                "if its volume is not mounted, mount it and restart the replica. Otherwise ask what the group needs",
+                [Command::mqadmin(&["doctor"])],
+            ),
+        ),
+        Place::Replaced => (
+            format!("{node} has another store than its group knows, and its leader has not taken it in"),
+            Step::new("add it again", [add]),
+        ),
+        Place::NotAMember => (
+            format!("{node} is not a member of its group, and receives no messages"),
+            Step::new("add it while the group serves, with --standby for a standby", [add]),
+        ),
+        Place::HoldsRecords => (
+            format!(
+                "{node} cannot join its group: the group was formed without it, and it holds messages of its own. A group begins with \
+                 them only if the stores of all other replicas are empty"
+            ),
+            own.move_store_away(),
+        ),
+        Place::Member if leader.is_some() && known.is_none() && own.activity == Activity::Waits => (
+            format!("{node} was removed from its group, and joins again only with an empty store"),
+            own.move_store_away(),
+        ),
+        Place::Member | Place::Empty | Place::Retired | Place::Undisclosed => return None,
+    };
+    Some(Diagnosis::new(Cause::Outside, why, step))
+}
+
+/// A replica whose broker name belongs to another group, or to a later generation.
+pub(super) fn name_refused(replica: &ReplicaFacts) -> Option<Diagnosis> {
+    let (server, objection) = replica.objection.as_ref()?;
+    let (step, only_if) = match objection {
+        Objection::AnotherGroup { .. } => (
+            "correct brokerName or namesrvAddr, or mount the right volume, and restart the replica. To join the other group instead, move \
+             this store away, and keep it",
+            "the other group is stopped, and this one is to have the name",
+        ),
+        Objection::Superseded { .. } => (
+            "start the replicas of that generation",
+            "that generation is lost or was a drill, is stopped, and its stores are moved away",
+        ),
+        Objection::Behind { .. } | Objection::NameTaken { .. } => return None,
+    };
+    let why = format!("n{} is refused: name server {server} {objection}", replica.node);
+    let loses = "the messages that only its stores have";
+    Some(Diagnosis::new(Cause::NameRefused, why, Step::new(step, [])).or(only_if, forget(replica), loses))
+}
+
+pub(super) fn forget(replica: &ReplicaFacts) -> Step {
+    let command = Command::mqadmin(&["forgetBroker", "-b", &replica.broker]);
+    Step::new("make the name servers forget what they know", [command])
+}
+
+/// A leader whose group survives no failure, and that is configured with more replicas: a restore or a take-over is half done.
+pub(super) fn too_few_voters(leader: &ReplicaFacts) -> Option<Diagnosis> {
+    let voters = leader.peers.iter().filter(|peer| peer.is_voter).count();
+    let outside = leader.peers.iter().filter(|peer| !peer.is_member);
+    let outside = listed(outside.map(|peer| format!("n{} ({})", peer.node, peer.address)));
+    let step = "start these replicas with empty stores, and they join. Move their old stores away: they may have messages that the \
+                group lacks. Take replicas that are gone for good out of dLegerPeers";
+    (leader.activity == Activity::Serves && voters < 3 && !outside.is_empty()).then(|| {
+        Diagnosis::new(
+            Cause::TooFewVoters,
+            format!("in dLegerPeers, but not members: {outside}"),
+            Step::new(step, []),
+        )
+    })
+}

@@ -1,0 +1,98 @@
+//! The choice of the step. The tests of `mqadmin doctor` run the steps.
+
+use super::*;
+use crate::{LogEnd, Mark, Objection};
+
+/// A member of a group with that many voters, whose log ends at `index`.
+fn member(voters: u64, node: u64, index: u64) -> ReplicaFacts {
+    let peer = |node| Peer {
+        node,
+        address: format!("mq{node}:2"),
+        is_member: true,
+        is_voter: true,
+        ..Peer::default()
+    };
+    ReplicaFacts {
+        broker: "a".to_owned(),
+        node,
+        address: format!("mq{node}:1"),
+        options: Some(vec!["-c".to_owned(), format!("/my files/{node}")]),
+        last: Some(LogEnd { term: 1, node: 0, index }),
+        peers: (0..voters).map(peer).collect(),
+        ..ReplicaFacts::default()
+    }
+}
+
+fn doubted(facts: ReplicaFacts) -> ReplicaFacts {
+    ReplicaFacts { may_lack_entries: true, ..facts }
+}
+
+fn damaged(facts: ReplicaFacts) -> ReplicaFacts {
+    ReplicaFacts { activity: Activity::AwaitsRepair, damage: Some(Damage::default()), ..facts }
+}
+
+/// The cause and the commands of the last resort, on which all these replicas must agree.
+fn agreed(replicas: &[ReplicaFacts]) -> (Cause, String) {
+    let seen_by = |at: usize| {
+        let mut others = replicas.to_vec();
+        let Diagnosis { cause, last_resort, .. } =
+            diagnose(&GroupView { own: others.remove(at), others }).unwrap();
+        let commands = last_resort.into_iter().flat_map(|resort| resort.step.commands);
+        (cause, Vec::from_iter(commands.map(|command| command.line)).join("; "))
+    };
+    (1..replicas.len()).for_each(|at| assert_eq!(seen_by(at), seen_by(0)));
+    seen_by(0)
+}
+
+fn take_over(node: u64, more: &str) -> String {
+    format!("mqbroker -c '/my files/{node}' --beginNewGroup --brokerName a{more}")
+}
+
+#[test]
+fn a_take_over_begins_from_the_most_recent_log_even_if_it_is_damaged() {
+    assert_eq!(agreed(&[member(5, 0, 7), member(5, 1, 9)]), (Cause::NoMajority, take_over(1, "")));
+    let ahead = damaged(member(3, 1, 9));
+    assert_eq!(agreed(&[member(3, 0, 7), ahead.clone()]), (Cause::Damaged, take_over(1, " --salvage")));
+    assert_eq!(agreed(&[member(3, 0, 9), ahead.clone()]), (Cause::Damaged, take_over(0, "")));
+    let earlier = ReplicaFacts { is_inferred: true, last: None, ..ahead };
+    assert_eq!(agreed(&[member(3, 0, 7), earlier]).1, take_over(1, " --salvage --force"));
+}
+
+#[test]
+fn only_the_most_recent_majority_is_trusted() {
+    let replicas = [(0, 5), (1, 9), (2, 7), (3, 8)].map(|(node, index)| doubted(member(5, node, index)));
+    let trusted = [1, 3, 2].map(|node| format!("mqadmin trustReplica -b mq{node}:1")).join("; ");
+    assert_eq!(agreed(&replicas), (Cause::EntriesInDoubt, trusted));
+}
+
+#[test]
+fn voters_are_not_trusted_beside_a_standby_that_has_more() {
+    let replicas = [doubted(member(3, 0, 5)), doubted(member(3, 1, 5)), member(3, 3, 9)];
+    assert_eq!(agreed(&replicas), (Cause::EntriesInDoubt, take_over(3, "")));
+}
+
+#[test]
+fn nothing_is_given_up_where_an_election_or_the_network_ends_the_wait() {
+    assert_eq!(agreed(&[member(3, 0, 5), member(3, 1, 9)]), (Cause::Electing, String::new()));
+    assert_eq!(agreed(&[0, 1, 2].map(|node| doubted(member(3, node, 5)))), (Cause::Electing, String::new()));
+    for mut replicas in [[member(3, 0, 5), member(3, 1, 9)], [member(3, 0, 5), damaged(member(3, 1, 9))]] {
+        (replicas[0].peers[1].contact, replicas[1].peers[0].contact) = (Contact::Silent, Contact::Silent);
+        assert_eq!(agreed(&replicas), (Cause::CutOff, String::new()));
+    }
+}
+
+#[test]
+fn the_first_replica_of_a_cold_start_asks_for_the_others_and_counts_what_it_lacks() {
+    let committed = Mark { term: 1, index: 8 };
+    let objection = Some(("ns:1".to_owned(), Objection::Behind { committed }));
+    let own = ReplicaFacts { witnessed: Some(committed), objection, ..member(3, 0, 5) };
+    let said = diagnose(&GroupView { own, others: Vec::new() }).unwrap().to_string();
+    assert!(said.contains("Next step: start n1 and n2") && !said.contains("forgetBroker"), "{said}");
+    assert!(said.ends_with("after entry 5, the last of n0: the name servers saw 3 more."), "{said}");
+}
+
+#[test]
+fn a_group_that_serves_has_no_diagnosis_for_a_member_that_catches_up() {
+    let leader = ReplicaFacts { activity: Activity::Serves, ..member(3, 0, 9) };
+    assert_eq!(diagnose(&GroupView { own: doubted(member(3, 1, 5)), others: vec![leader] }), None);
+}

@@ -1,0 +1,38 @@
+//! The frames of a question and its answer.
+
+use std::io::ErrorKind;
+
+use crate::net::connection::{Connection, Writer};
+use crate::net::frame::{Control, Controlled, FrameType};
+use crate::net::handshake::CallError;
+use crate::net::snapshot::receive_state;
+use crate::storage::codec;
+
+/// `None` if the member hangs up at the question.
+pub(crate) async fn exchange(
+    connection: &mut Connection,
+    question: Vec<u8>,
+) -> Result<Option<Vec<u8>>, CallError> {
+    let request =
+        codec::encode("request", &Control::Question(question)).map_err(|_| CallError::Unexpected)?;
+    match connection.call(FrameType::Control, &request).await {
+        Ok((FrameType::Controlled, payload))
+            if matches!(codec::decode("answer", &payload), Ok(Controlled::Understood)) => {}
+        Ok(_) => return Err(CallError::Unexpected),
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
+        Err(error) => return Err(error.into()),
+    }
+    match connection.reader.read().await? {
+        (FrameType::Controlled, payload) => match codec::decode("answer", &payload) {
+            Ok(Controlled::Answer { bytes }) => receive_state(connection, bytes).await.map(Some),
+            _ => Err(CallError::Unexpected),
+        },
+        (FrameType::Failed, reason) => Err(CallError::Failed(String::from_utf8_lossy(&reason).into_owned())),
+        _ => Err(CallError::Unexpected),
+    }
+}
+
+pub(crate) async fn write_answer(writer: &mut Writer, answer: &Controlled) -> Result<(), CallError> {
+    let bytes = codec::encode("answer", answer).map_err(|_| CallError::Unexpected)?;
+    Ok(writer.write(FrameType::Controlled, &bytes).await?)
+}
