@@ -69,3 +69,16 @@ jobs:
         env:
           STEP: ${{ inputs.nightly-step }}
         run: .ci/nightly "$STEP"
+
+  # For development only, so a release does not wait for it.
+  macos:
+    if: ${{ github.workflow == 'CI' }}
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo run --locked -- --demo
+      - run: cargo test --locked -p disk -p store
