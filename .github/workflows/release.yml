@@ -9,7 +9,13 @@ permissions:
 
 jobs:
   checks:
+    strategy:
+      matrix:
+        # The empty name means .ci/run.
+        step: ["", console, fixed-seeds, interop-suite, jepsen-short, object-stores, packages]
     uses: ./.github/workflows/ci.yml
+    with:
+      nightly-step: ${{ matrix.step }}
 
   build:
     runs-on: ubuntu-24.04

@@ -106,14 +106,14 @@ fn broken_outputs(root: &Path, programs: &Path) -> anyhow::Result<Vec<String>> {
     Ok(broken)
 }
 
-/// Has rustdoc describe all libraries as JSON. One command for the whole workspace checks no dependency that `cargo doc` has checked.
+/// Has rustdoc describe all crates as JSON. Its warnings are errors, which saves CI a second pass for its lints.
 fn describe_libraries(root: &Path) -> anyhow::Result<()> {
     // rustdoc writes JSON only as an unstable option, whose format `public-api` knows for the pinned toolchain.
     let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["doc", "-q", "--workspace", "--no-deps", "--lib"])
+        .args(["doc", "-q", "--workspace", "--no-deps"])
         .env("RUSTDOC", root.join("xtask/unstable-rustdoc"))
         // An item that is hidden from the documentation is still promised.
-        .env("RUSTDOCFLAGS", "-Zunstable-options --output-format json --document-hidden-items")
+        .env("RUSTDOCFLAGS", "-Dwarnings -Zunstable-options --output-format json --document-hidden-items")
         .current_dir(root)
         .status()?;
     anyhow::ensure!(status.success(), "rustdoc failed");

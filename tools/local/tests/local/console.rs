@@ -78,7 +78,7 @@ async fn consumer(name_server: &str) -> (Client, PushConsumer) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn every_page_works_before_and_after_the_leader_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&directory.path().join("data"));
@@ -150,7 +150,7 @@ async fn every_page_works_before_and_after_the_leader_is_killed() {
 }
 
 #[test]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 fn a_late_name_server_empties_no_page_and_a_change_keeps_what_it_does_not_name() {
     const STATES: &str = "document.querySelectorAll('.state.good, .state.calm').length === 3";
     let directory = tempfile::tempdir().unwrap();

@@ -57,7 +57,7 @@ fn open(browser: &mut Browser, home: &str, page: &str, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_queue_is_read_from_an_offset_rows_expand_lists_sort_and_a_finding_is_shown_once() {
     let (servers, mut browser, home) = start().await;
     browser.order("Emulation.setTimezoneOverride", &json!({"timezoneId": "Asia/Kolkata"}));
@@ -101,7 +101,7 @@ async fn a_queue_is_read_from_an_offset_rows_expand_lists_sort_and_a_finding_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_chinese_phone_has_every_button_on_its_screen_and_names_stay_untranslated() {
     const FITS: &str = "[...document.querySelectorAll('button, .button, input, select')] \
          .every((one) => one.getBoundingClientRect().left >= 0 && one.getBoundingClientRect().right <= 360)";

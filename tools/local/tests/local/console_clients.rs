@@ -11,7 +11,7 @@ use crate::browser::Browser;
 use crate::servers::Servers;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn the_client_whose_subscription_differs_is_marked_and_producers_are_listed() {
     let mut servers = Servers::start();
     servers.broker("broker-a", "");
@@ -57,7 +57,7 @@ async fn the_client_whose_subscription_differs_is_marked_and_producers_are_liste
 }
 
 #[test]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 fn only_settings_that_differ_from_their_defaults_are_listed() {
     let mut servers = Servers::start();
     servers.broker("broker-a", "fileReservedTime=48\nflushDiskType=ASYNC_FLUSH");

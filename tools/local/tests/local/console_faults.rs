@@ -51,7 +51,7 @@ fn resend_all(browser: &mut Browser, home: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_broker_name_that_is_down_is_named_and_its_old_messages_stay_out_of_a_live_tail() {
     let mut servers = Servers::start();
     let [a, b] = ["broker-a", "broker-b"].map(|name| broker(&mut servers, name));
@@ -93,7 +93,7 @@ async fn a_broker_name_that_is_down_is_named_and_its_old_messages_stay_out_of_a_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_body_that_cannot_be_expanded_is_marked_and_hides_no_other_message() {
     let mut servers = Servers::start();
     let address = broker(&mut servers, "broker-a");
@@ -124,7 +124,7 @@ async fn a_body_that_cannot_be_expanded_is_marked_and_hides_no_other_message() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_silent_client_and_the_finding_of_its_group_are_named_and_long_texts_stay_small() {
     const FITS: &str = "[...document.querySelectorAll('tr, .finding')].every((one) => one.offsetHeight < 120) \
          && [...document.querySelectorAll('.table')].every((one) => one.scrollWidth <= one.clientWidth)";

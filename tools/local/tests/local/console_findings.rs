@@ -15,7 +15,7 @@ fn metrics(port: u16) -> String {
 }
 
 #[test]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 fn a_finding_is_in_the_headline_on_its_page_and_in_the_metrics_that_the_alerts_use() {
     let mut servers = Servers::start();
     servers.broker(

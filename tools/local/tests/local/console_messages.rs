@@ -62,7 +62,7 @@ pub fn download(browser: &mut Browser) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_message_is_sent_shown_as_stored_followed_and_redelivered() {
     const BODY: &str = r#"{"id":1790123456789012345,"id":1.50,"text":"\u00e4 <b>{,}","none":[]}"#;
     let (servers, mut browser, home) = start();
@@ -124,7 +124,7 @@ async fn a_message_is_sent_shown_as_stored_followed_and_redelivered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn messages_are_paged_filtered_tailed_and_downloaded() {
     let (mut servers, mut browser, home) = start();
     let client = Client::start(ClientConfig::new(&servers.name_server)).unwrap();

@@ -27,7 +27,7 @@ fn submit(browser: &mut Browser) {
 }
 
 #[test]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
     let mut servers = Servers::start();
     servers.broker("broker-a", WITH_USERS);
@@ -108,7 +108,7 @@ fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
 }
 
 #[test]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 fn every_page_names_missing_and_wrong_credentials() {
     let mut servers = Servers::start();
     servers.broker("broker-a", WITH_USERS);
@@ -143,7 +143,7 @@ fn every_page_names_missing_and_wrong_credentials() {
 }
 
 #[test]
-#[ignore = "needs chromium; .ci/run installs it"]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 fn guessing_is_limited_and_a_reader_stays_signed_in_and_changes_nothing() {
     let mut servers = Servers::start();
     servers.broker("broker-a", "");
