@@ -1,0 +1,105 @@
+"""Machines with networks and files of their own, and the package that they install."""
+
+import os
+import signal
+import socket
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+MACHINES = ["mq0", "mq1", "mq2", "mq3", "mq4", "mq5", "lb"]
+SUBNET = "10.213.77"
+BRIDGE = "mqtry"
+SYSTEMCTL = Path(__file__).with_name("systemctl").read_text()
+
+# Copies to another machine, whose files are mounted under /run/machines.
+SCP = r"""#!/bin/bash
+target=${!#}
+exec cp "${@:1:$#-1}" "/run/machines/${target%%:*}${target#*:}"
+"""
+
+
+def run(*command: str | Path, output: int | None = None) -> None:
+    subprocess.run(command, check=True, stdout=output, stderr=output)
+
+
+class Machine:
+    """One of the machines: a network namespace, and a copy-on-write view of this machine's files."""
+
+    def __init__(self, work: Path, number: int) -> None:
+        self.name = MACHINES[number]
+        self.files = work / self.name
+        self.root = self.files / "root"
+        self.home = "/root/handbook"
+        for directory in ("upper", "work", "root"):
+            (self.files / directory).mkdir(parents=True)
+        layers = f"lowerdir=/,upperdir={self.files}/upper,workdir={self.files}/work"
+        run("mount", "-t", "overlay", "overlay", "-o", layers, self.root)
+        run("mount", "-t", "proc", "proc", self.root / "proc")
+        run("mount", "--bind", "/dev", self.root / "dev")
+        for directory in ("tmp", "run"):
+            run("mount", "-t", "tmpfs", "tmpfs", self.root / directory)
+        run("ip", "netns", "add", self.name)
+        run("ip", "link", "add", f"{BRIDGE}{number}", "type", "veth", "peer", "name", "eth0", "netns", self.name)
+        run("ip", "link", "set", f"{BRIDGE}{number}", "master", BRIDGE, "up")
+        inside = ["ip", "-n", self.name]
+        run(*inside, "addr", "add", f"{SUBNET}.{number + 1}/24", "dev", "eth0")
+        run(*inside, "link", "set", "eth0", "up")
+        run(*inside, "link", "set", "lo", "up")
+        hosts = "".join(f"{SUBNET}.{index + 1} {name}\n" for index, name in enumerate(MACHINES))
+        (self.root / "etc/hosts").write_text("127.0.0.1 localhost\n" + hosts)
+        # Otherwise each installation indexes all manual pages of this machine.
+        (self.root / "var/lib/man-db/auto-update").unlink(missing_ok=True)
+        for name, script in (("systemctl", SYSTEMCTL), ("scp", SCP)):
+            (self.root / "usr/local/bin" / name).write_text(script)
+            (self.root / "usr/local/bin" / name).chmod(0o755)
+        (self.root / self.home.lstrip("/")).mkdir(parents=True)
+
+    def carry_out(self, commands: str) -> tuple[int, str]:
+        """Runs commands as root in this machine; answers their output."""
+        # A name of its own, as `hostname` and $HOSTNAME show it.
+        shell = f"hostname {self.name}; exec env -i HOSTNAME={self.name} HOME=/root " \
+                "PATH=/usr/local/bin:/usr/bin:/usr/sbin:/bin:/sbin " \
+                f"chroot {self.root} bash -lc 'cd {self.home} && exec bash -euo pipefail'"
+        done = subprocess.run(["ip", "netns", "exec", self.name, "unshare", "--uts", "bash", "-c", shell],
+                              input=commands, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+        return done.returncode, done.stdout
+
+    def signal_all(self, number: signal.Signals) -> None:
+        for pid in subprocess.check_output(["ip", "netns", "pids", self.name]).split():
+            with suppress(ProcessLookupError):
+                os.kill(int(pid), number)
+
+    def remove(self) -> None:
+        self.signal_all(signal.SIGKILL)
+        subprocess.call(["ip", "-n", self.name, "link", "del", "eth0"])
+        subprocess.call(["ip", "netns", "del", self.name])
+        subprocess.call(["umount", "-R", "-l", self.root])
+
+
+def connect(machines: list[Machine]) -> None:
+    """Lets `scp` reach every machine from every other."""
+    for machine in machines:
+        for other in machines:
+            mount_point = machine.root / "run/machines" / other.name
+            mount_point.mkdir(parents=True)
+            run("mount", "--bind", "--make-private", other.root, mount_point)
+
+
+def ask_balancer(machine: Machine, command: str) -> str:
+    with socket.socket(socket.AF_UNIX) as control:
+        control.connect(str(machine.root / "run/haproxy/admin.sock"))
+        control.sendall(f"{command}\n".encode())
+        return control.makefile().read()
+
+
+def package(programs: Path, work: Path) -> Path:
+    """The package that the page installs, of programs that are built already."""
+    stripped = work / "programs"
+    stripped.mkdir()
+    run("strip", "-o", work / "mqlocal", programs / "mqlocal")
+    run(ROOT / "deploy/link-programs", work / "mqlocal", stripped)
+    os.environ.update(DPKG_DEB_COMPRESSOR_TYPE="gzip", DPKG_DEB_COMPRESSOR_LEVEL="1")
+    run(ROOT / "deploy/debian/package", stripped, work / "packages", output=subprocess.DEVNULL)
+    return next((work / "packages").glob("*.deb"))
