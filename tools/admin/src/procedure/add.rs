@@ -26,6 +26,7 @@ pub(crate) const COMMAND: Command = Command {
         BROKER,
         DRY_RUN,
         Opt::broker_name("f", "fromBroker", "copy only from this broker [default: all of the cluster]"),
+        Opt::flag("", "keepOrder", "leave out ordered topics, whose keys would move to other queues"),
         Opt::value(
             "",
             "broadcastWait",
@@ -37,6 +38,14 @@ pub(crate) const COMMAND: Command = Command {
 
 /// RocketMQ's consumers refresh their routes every 30 s, and take new queues every 20 s.
 const BROADCAST_WAIT_SECONDS: u32 = 55;
+
+/// What the operator wants copied.
+#[derive(Clone, Copy)]
+struct Choice<'a> {
+    /// The only broker name to copy from.
+    from: Option<&'a str>,
+    keeps_order: bool,
+}
 
 /// What is to be done now.
 struct Plan {
@@ -59,9 +68,10 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         Some(from) => Some(find(session, from).await?.broker_name),
         None => None,
     };
+    let choice = Choice { from: from.as_deref(), keeps_order: given.has("keepOrder") };
     let refused = || format!("cannot add {name}");
     let Plan { address, slaves, permission, missing, others } =
-        plan(session, &broker, from.as_deref()).await.with_context(refused)?;
+        plan(session, &broker, choice).await.with_context(refused)?;
     let (closed, open) = (permission & !perm::WRITE | perm::READ, permission | perm::READ | perm::WRITE);
     // With the old name in place of the new one, the defaults of the new one would replace what the operator has set.
     ensure!(
@@ -98,7 +108,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     if is_closed {
         // Groups and topics may have come meanwhile, and the leader may have changed.
         let Plan { address, slaves, missing, .. } =
-            plan(session, &find(session, name).await?, from.as_deref()).await.with_context(unfinished)?;
+            plan(session, &find(session, name).await?, choice).await.with_context(unfinished)?;
         copy(session, out, &address, &slaves, missing).await.with_context(unfinished)?;
         for address in slaves.iter().chain([&address]) {
             set_permission(session, out, address, open).await.with_context(unfinished)?;
@@ -107,7 +117,8 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     say(out, format!("Done: {name} takes sends. Clients find it within 30 s."))
 }
 
-async fn plan(session: &Session, broker: &BrokerData, from: Option<&str>) -> anyhow::Result<Plan> {
+async fn plan(session: &Session, broker: &BrokerData, choice: Choice<'_>) -> anyhow::Result<Plan> {
+    let Choice { from, keeps_order } = choice;
     let own = Holdings::of(session, master_of(broker)?).await?;
     let neighbours = Neighbours::of(session, broker).await?;
     let failures = neighbours.failures.join("; ");
@@ -122,7 +133,7 @@ async fn plan(session: &Session, broker: &BrokerData, from: Option<&str>) -> any
         broker.cluster
     );
     let tables = Tables::of(session, &own).await?;
-    let mut missing = tables.missing(&sources, &neighbours.consuming())?;
+    let mut missing = tables.missing(&sources, &neighbours.consuming(), keeps_order)?;
     missing.notes.extend(neighbours.failures.iter().cloned());
     if sources.is_empty() {
         missing.notes.push(format!("its cluster {} has no other broker name to copy from", broker.cluster));

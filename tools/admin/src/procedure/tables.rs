@@ -99,7 +99,12 @@ impl<'a> Tables<'a> {
     }
 
     /// Compares this broker name with the others. `consuming` are the groups of each topic in the whole cluster.
-    pub fn missing(&self, sources: &[Self], consuming: &GroupsByTopic) -> anyhow::Result<Missing> {
+    pub fn missing(
+        &self,
+        sources: &[Self],
+        consuming: &GroupsByTopic,
+        keeps_order: bool,
+    ) -> anyhow::Result<Missing> {
         let accounts =
             BTreeSet::from_iter(sources.iter().flat_map(|source| source.accounts.difference(&self.accounts)));
         ensure!(
@@ -119,7 +124,7 @@ impl<'a> Tables<'a> {
                 RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(copied.to_text()),
             ],
         };
-        let topics = self.topics(sources, &mut notes);
+        let topics = self.topics(sources, keeps_order, &mut notes);
         let has_topic = |name: &str| self.holdings.topics.contains_key(name) || topics.contains_key(name);
         let offsets = self.offsets(consuming.iter().filter(|(name, _)| has_topic(name)))?;
         let has_queues = !topics.is_empty() || !offsets.names.is_empty();
@@ -271,7 +276,12 @@ impl<'a> Tables<'a> {
     }
 
     /// The topics to create. Retry topics are among them, because tools find a group's brokers by these.
-    fn topics<'s>(&self, sources: &'s [Self], notes: &mut Vec<String>) -> BTreeMap<&'s str, &'s TopicConfig> {
+    fn topics<'s>(
+        &self,
+        sources: &'s [Self],
+        keeps_order: bool,
+        notes: &mut Vec<String>,
+    ) -> BTreeMap<&'s str, &'s TopicConfig> {
         let mut all = BTreeMap::<&str, Vec<&TopicConfig>>::new();
         for (name, config) in sources.iter().flat_map(|source| &source.holdings.topics) {
             if !topic::is_dlq(name) && !self.holdings.topics.contains_key(name) {
@@ -284,6 +294,10 @@ impl<'a> Tables<'a> {
                 [first, ..] if is_static(first) => notes.push(format!("the static topic {name} is left out")),
                 [only] if is_ordered(only) && only.write_queue_nums == 1 => {
                     notes.push(format!("the ordered topic {name} is left out: its single queue keeps all its messages in order"));
+                }
+                _ if keeps_order && configs.iter().any(|config| is_ordered(config)) => {
+                    notes
+                        .push(format!("the ordered topic {name} is left out: its keys stay in their queues"));
                 }
                 _ => {
                     ordered.extend(is_ordered(configs[0]).then_some(name));

@@ -254,3 +254,15 @@ fn an_added_broker_name_gets_the_shared_settings_or_a_note_about_each() {
         "{in_use}"
     );
 }
+
+#[test]
+fn an_added_broker_name_gets_no_ordered_topic_if_the_order_is_to_be_kept() {
+    let mut terminal = Terminal::start(&["a"], &[]);
+    terminal.create_topic("orders", 1);
+    terminal.succeed("updateTopic shipments -r 2 -w 2 -a +message.type=FIFO", b"");
+    terminal.start_broker("b", &[("brokerPermission", "4")]);
+    let added = terminal.succeed("addBroker b --keepOrder", b"");
+    assert!(added.contains("1 topic: orders") && added.contains("shipments is left out"), "{added}");
+    let rest = terminal.succeed("addBroker b --dryRun", b"");
+    assert!(rest.contains("1 topic: shipments") && rest.contains("can break their order"), "{rest}");
+}
