@@ -59,11 +59,19 @@ class Machine:
     def carry_out(self, commands: str) -> tuple[int, str]:
         """Runs commands as root in this machine; answers their output."""
         # A name of its own, as `hostname` and $HOSTNAME show it.
-        shell = f"hostname {self.name}; exec env -i HOSTNAME={self.name} HOME=/root " \
-                "PATH=/usr/local/bin:/usr/bin:/usr/sbin:/bin:/sbin " \
-                f"chroot {self.root} bash -lc 'cd {self.home} && exec bash -euo pipefail'"
-        done = subprocess.run(["ip", "netns", "exec", self.name, "unshare", "--uts", "bash", "-c", shell],
-                              input=commands, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+        shell = (
+            f"hostname {self.name}; exec env -i HOSTNAME={self.name} HOME=/root "
+            "PATH=/usr/local/bin:/usr/bin:/usr/sbin:/bin:/sbin "
+            f"chroot {self.root} bash -lc 'cd {self.home} && exec bash -euo pipefail'"
+        )
+        done = subprocess.run(
+            ["ip", "netns", "exec", self.name, "unshare", "--uts", "bash", "-c", shell],
+            input=commands,
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            check=False,
+        )
         return done.returncode, done.stdout
 
     def signal_all(self, number: signal.Signals) -> None:

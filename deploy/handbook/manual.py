@@ -35,7 +35,9 @@ def step_of(title: str, first_line: str, body: str) -> Step:
 
 def blocks(page: str) -> list[Step]:
     heading, steps = "", []
-    for part in re.finditer(r"^#+ (.+)$|^```\w+\n(?:# on (.+)\n)?((?:.*\n)*?)```$", (MANUAL / page).read_text(), re.MULTILINE):
+    for part in re.finditer(
+        r"^#+ (.+)$|^```\w+\n(?:# on (.+)\n)?((?:.*\n)*?)```$", (MANUAL / page).read_text(), re.MULTILINE
+    ):
         if part[1]:
             heading = part[1]
         elif part[2]:
@@ -50,7 +52,11 @@ def follow(page: str, heading: str = "") -> list[Step]:
 
 
 def filled_in(commands: str, machine: Machine) -> str:
-    values = {"IP address of lb": f"{SUBNET}.{MACHINES.index('lb') + 1}", "replica id": machine.name.replace("mq", "n"), "time": "1h"}
+    values = {
+        "IP address of lb": f"{SUBNET}.{MACHINES.index('lb') + 1}",
+        "replica id": machine.name.replace("mq", "n"),
+        "time": "1h",
+    }
     for name, value in values.items():
         commands = commands.replace(f"<{name}>", value)
     return re.sub(r"<([a-z ]+ password)>", lambda found: found[1].replace(" ", "-"), commands)

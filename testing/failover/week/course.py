@@ -1,0 +1,76 @@
+"""One week, from the installation to the last message."""
+
+import sys
+import time
+from dataclasses import dataclass, replace
+from pathlib import Path
+from random import Random
+
+from .applications import Applications
+from .events import EVENTS, Week
+from .history import Cause, Period
+from .installation import install
+from .judge import Cost, cost_of, missed_targets
+from .site import Site
+from .traffic import Traffic
+from .waiting import Stuck, wait
+
+# Remoting clients refresh their routes every 30 s, and show nothing when they have.
+ROUTES_SECONDS = 32
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    events: list[str]
+    clients: list[str]
+    rate: float
+    installed: Path
+    upgrade: Path
+    home: Path
+
+
+@dataclass(frozen=True)
+class Outcome:
+    costs: list[Cost]
+    missed: list[str]
+
+
+def live(plan: Plan) -> Outcome:
+    site = Site(plan.home)
+    traffic = Traffic(plan.clients, plan.seed, plan.rate, plan.home / "messages.log")
+    week = Week(site, Applications(traffic, plan.home), traffic, Random(plan.seed), plan.upgrade)
+    periods: list[Period] = []
+    stuck = []
+    try:
+        site.download(plan.installed)
+        install(site, plan.clients)
+        go_through(week, ["start", *plan.events, "space"], periods)
+    except Stuck as error:
+        stuck.append(str(error))
+    traffic.stop()
+    wait(lambda: all(message.ended and not message.is_missing for message in traffic.messages))
+    ends = [*(period.start for period in periods[1:]), time.monotonic()]
+    periods = [replace(period, end=end) for period, end in zip(periods, ends, strict=False)]
+    costs = [cost_of(period, traffic.messages, plan.clients) for period in periods]
+    return Outcome(costs, stuck + missed_targets(costs))
+
+
+def go_through(week: Week, names: list[str], periods: list[Period]) -> None:
+    routed_at = 0.0
+    for name in names:
+        event = EVENTS[name]
+        # Hours lie between the events of a real week, so a fault finds the clients at the balancer.
+        if event.cause is Cause.FAULT:
+            time.sleep(max(0, routed_at - time.monotonic()))
+        print(f"{time.strftime('%T')} seed {week.traffic.seed}: {name}", file=sys.stderr)
+        now = time.monotonic()
+        periods.append(Period(name, event.cause, now, now, ("no verdict",)))
+        event.happen(week)
+        week.site.wait_for_replicas()
+        if event.changes_routes:
+            routed_at = time.monotonic() + ROUTES_SECONDS
+        week.wait_for_traffic()
+        week.applications.check_running()
+        week.site.check_units()
+        periods[-1] = replace(periods[-1], findings=week.site.findings())

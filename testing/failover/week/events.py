@@ -1,0 +1,194 @@
+"""What happens in a week. After a fault the operator does nothing."""
+
+import csv
+import os
+import shutil
+import signal
+import time
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from handbook.machines import BRIDGE, MACHINES, Machine, ask_balancer, run
+from handbook.manual import follow
+
+from .applications import Applications, User
+from .history import KINDS, Cause, topic_of
+from .site import Site, disk_of, mount_memory
+from .traffic import Traffic
+from .waiting import need, wait
+
+FREEZE_SECONDS = 20
+BOOT_SECONDS = 10
+
+
+@dataclass(frozen=True)
+class Week:
+    site: Site
+    applications: Applications
+    traffic: Traffic
+    random: Random
+    package: Path
+
+    def any_server(self) -> Machine:
+        return self.random.choice(self.site.servers)
+
+    def wait_for_traffic(self) -> None:
+        now = time.monotonic()
+        need("the messages of all applications", lambda: self.traffic.flows(now))
+
+    def wait_for_queue(self, part: str) -> None:
+        """Waits until each client that reports queues has got a message from one with this in its name."""
+        messages = self.traffic.messages
+        clients = {m.client for m in messages if m.queue}
+        need(f"messages from queues {part}", lambda: clients <= {m.client for m in messages if part in m.queue})
+
+
+def unplug(machine: Machine, seconds: float) -> None:
+    cable = f"{BRIDGE}{MACHINES.index(machine.name)}"
+    run("ip", "link", "set", cable, "nomaster")
+    time.sleep(seconds)
+    run("ip", "link", "set", cable, "master", BRIDGE)
+
+
+def kill_broker(machine: Machine, meanwhile: Callable[[], None] = lambda: None) -> None:
+    """Its unit starts it again."""
+    pid, failed = int((machine.root / "run/mqbroker.pid").read_text()), machine.root / "var/log/failed-units"
+    os.kill(pid, signal.SIGSTOP)
+    meanwhile()
+    os.kill(pid, signal.SIGKILL)
+    need("the end of the broker", failed.exists)
+    failed.unlink()
+
+
+def start(week: Week) -> None:
+    week.applications.deploy_consumers()
+    for client in week.traffic.clients:
+        week.applications.deploy_producer(client)
+
+
+def upgrade(week: Week) -> None:
+    week.site.download(week.package)
+    week.site.operate(follow("operate/upgrade.md", "Restart, upgrade, and go back"))
+
+
+def freeze(week: Week) -> None:
+    machine = week.any_server()
+    machine.signal_all(signal.SIGSTOP)
+    unplug(machine, FREEZE_SECONDS)
+    machine.signal_all(signal.SIGCONT)
+
+
+def reboot(week: Week) -> None:
+    machine = week.any_server()
+    week.site.shell(machine, "systemctl stop mqnamesrv mqbroker")
+    boot = uuid.uuid4()
+    (machine.files / boot.hex).write_text(f"{boot}\n")
+    run("mount", "--bind", machine.files / boot.hex, machine.root / "proc/sys/kernel/random/boot_id")
+    unplug(machine, BOOT_SECONDS)
+    week.site.shell(machine, "systemctl start mqnamesrv mqbroker")
+
+
+def empty_disk(week: Week) -> None:
+    machine = week.any_server()
+
+    def delete_stores() -> None:
+        for store in disk_of(machine).glob("broker-[abc]"):
+            shutil.rmtree(store)
+
+    kill_broker(machine, delete_stores)
+
+
+def fail_checks(week: Week) -> None:
+    """The balancer takes every gRPC endpoint for down, as on an overloaded machine, and must use its last resort."""
+    balancer, endpoints = week.site.balancer, [f"brokers/{machine.name}" for machine in week.site.servers]
+
+    def is_all_down() -> bool:
+        rows = csv.DictReader(ask_balancer(balancer, "show stat").splitlines())
+        return any((row["# pxname"], row["svname"], row["act"]) == ("brokers", "BACKEND", "0") for row in rows)
+
+    ask_balancer(balancer, ";".join(f"set server {endpoint} check-port 1" for endpoint in endpoints))
+    need("the checks to fail", is_all_down)
+    week.wait_for_traffic()
+    ask_balancer(balancer, ";".join(f"set server {endpoint} check-port 8081" for endpoint in endpoints))
+    need("the checks to pass", lambda: not is_all_down())
+
+
+def change_keys(week: Week) -> None:
+    week.site.operate(follow("deploy/tls.md", "2. Issue certificates"))
+    week.site.operate(follow("operate/keys.md", "The administrator's password"))
+    week.site.values["<admin password>"] = "<new admin password>"
+    week.site.operate(follow("operate/upgrade.md", "Restart the name servers"))
+
+
+def change_user(week: Week) -> None:
+    create, delete = follow("operate/keys.md", "An application's password")
+    week.site.operate([create])
+    week.applications.user = User("shop-2", "new-shop-password")
+    start(week)
+    week.site.operate([delete])
+
+
+def add_queues(week: Week) -> None:
+    for topic in (topic_of(client, kind) for client in week.traffic.clients for kind in KINDS if kind != "ordered"):
+        week.site.operate(follow("operate/brokers.md", "Add queues"), {"16": "3", "orders": topic})
+    week.wait_for_queue("/2")
+
+
+def add_and_drain(week: Week) -> None:
+    # On the full disk the new broker would have nothing to delete but new messages.
+    mount_memory(disk_of(week.site.servers[0]) / "broker-d", 16384)
+    week.site.operate(follow("operate/brokers.md", "Add brokers"))
+    week.applications.resume_transaction_checks()
+    week.wait_for_queue("broker-d/")
+    week.site.operate(follow("operate/brokers.md", "Remove brokers"))
+
+
+def add_space(week: Week) -> None:
+    """The doctor rightly warns of full disks, so the week ends with the manual's remedy."""
+    for machine in week.site.servers:
+        run("mount", "-o", "remount,size=64g", disk_of(machine))
+    week.applications.resume_transaction_checks()
+    wait(lambda: not week.site.findings())
+
+
+def procedure(page: str, heading: str) -> Callable[[Week], None]:
+    return lambda week: week.site.operate(follow(page, heading))
+
+
+class Event(NamedTuple):
+    cause: Cause
+    happen: Callable[[Week], None]
+    # Whether routes name the leaders meanwhile, in place of the balancer.
+    changes_routes: bool = False
+
+
+SHUFFLED = {
+    "crash": Event(Cause.FAULT, lambda week: kill_broker(week.any_server())),
+    "freeze": Event(Cause.FAULT, freeze),
+    "empty-disk": Event(Cause.FAULT, empty_disk),
+    "failed-checks": Event(Cause.FAULT, fail_checks),
+    "reboot": Event(Cause.SERVERS, reboot, changes_routes=True),
+    "finalize": Event(Cause.SERVERS, procedure("operate/upgrade.md", "Finalize the upgrade")),
+    "reload": Event(Cause.SERVERS, procedure("deploy/balancer.md", "Reload it"), changes_routes=True),
+    "name-servers": Event(Cause.SERVERS, procedure("operate/upgrade.md", "Restart the name servers")),
+    "keys": Event(Cause.SERVERS, change_keys),
+    "queues": Event(Cause.SERVERS, add_queues),
+    "backup": Event(Cause.SERVERS, procedure("operate/backup.md", "Back up")),
+    "broker-name": Event(Cause.SERVERS, add_and_drain, changes_routes=True),
+    "consumers": Event(Cause.APPLICATIONS, lambda week: week.applications.deploy_consumers()),
+    "user": Event(Cause.APPLICATIONS, change_user),
+}
+EVENTS = SHUFFLED | {
+    "start": Event(Cause.APPLICATIONS, start),
+    "upgrade": Event(Cause.SERVERS, upgrade, changes_routes=True),
+    "space": Event(Cause.SERVERS, add_space),
+}
+
+
+def events_of(seed: int) -> list[str]:
+    """The upgrade comes first: any event before it would test the previous release."""
+    return ["upgrade", *Random(seed).sample(list(SHUFFLED), len(SHUFFLED))]

@@ -1,0 +1,89 @@
+"""Counts what each event cost the applications, and compares that with the targets. It has no excuses."""
+
+import math
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from .history import KINDS, Cause, Message, Period, topic_of
+
+REPEATED_SHARE_MAX = 0.01
+
+
+class Pauses(NamedTuple):
+    """The longest times from the start of a send, in seconds."""
+
+    # Until it or a later one to its topic is acknowledged.
+    producer: float
+    # Until a handler is called with the message.
+    consumer: float
+    ordered: float
+
+
+@dataclass(frozen=True)
+class Cost:
+    period: Period
+    acknowledged: int
+    lost: list[Message]
+    out_of_order: list[Message]
+    rolled_back: list[Message]
+    repeated: list[Message]
+    refused: list[Message]
+    idle_topics: list[str]
+    pauses: dict[str, Pauses]
+
+
+def overtaken(messages: list[Message]) -> list[Message]:
+    """Ordered messages that were first handled after a later one of their key. A failed send has no place to keep."""
+    newest: dict[tuple[str, int], int] = {}
+    late = []
+    for message in sorted((m for m in messages if m.kind == "ordered" and m.handled), key=lambda m: m.handled[0]):
+        key = message.client, message.key
+        newest[key] = max(newest.get(key, 0), message.number)
+        if message.is_acknowledged and message.number < newest[key]:
+            late.append(message)
+    return late
+
+
+def pauses_of(messages: list[Message], period: Period) -> Pauses:
+    """`messages` are those of one client, in the order of their sends."""
+    next_acknowledgement = dict.fromkeys(KINDS, math.inf)
+    producer, consumer = 0.0, dict.fromkeys(KINDS, 0.0)
+    for message in reversed(messages):
+        if message.ended is not None and message.is_acknowledged:
+            next_acknowledgement[message.kind] = message.ended
+        if period.has(message.begun):
+            producer = max(producer, next_acknowledgement[message.kind] - message.begun)
+            if message.arrived is not None:
+                consumer[message.kind] = max(consumer[message.kind], message.arrived - message.begun)
+    return Pauses(producer, consumer["plain"], consumer["ordered"])
+
+
+def cost_of(period: Period, messages: list[Message], clients: list[str]) -> Cost:
+    """A delivery counts in the period in which it happened, and a send in the one in which it ended."""
+    sent = [m for m in messages if period.has(m.begun if m.ended is None else m.ended)]
+    busy = {(m.client, m.kind) for m in sent if m.is_acknowledged}
+    return Cost(
+        period,
+        acknowledged=sum(m.is_acknowledged for m in sent),
+        lost=[m for m in sent if m.is_missing],
+        out_of_order=[m for m in overtaken(messages) if period.has(m.handled[0])],
+        rolled_back=[m for m in sent if m.fate == "rollback" and m.handled],
+        repeated=[m for m in messages for time in m.handled[1:] if period.has(time)],
+        refused=[m for m in sent if not m.is_acknowledged],
+        idle_topics=[topic_of(client, kind) for client in clients for kind in KINDS if (client, kind) not in busy],
+        pauses={client: pauses_of([m for m in messages if m.client == client], period) for client in clients},
+    )
+
+
+def missed_targets(costs: list[Cost]) -> list[str]:
+    missed = []
+    for cost in costs:
+        event = cost.period.event
+        wrong = {"lost": cost.lost, "out of order": cost.out_of_order, "delivered after a rollback": cost.rolled_back}
+        if cost.period.cause is Cause.SERVERS:
+            wrong["refused"] = cost.refused
+            if len(cost.repeated) >= REPEATED_SHARE_MAX * cost.acknowledged:
+                wrong["repeated"] = cost.repeated
+        missed += [f"{event}: {len(found)} {what}, such as {found[0]}" for what, found in wrong.items() if found]
+        missed += [f"{event}: no send to {topic} succeeded" for topic in cost.idle_topics]
+    return missed + [f"at the end the doctor finds {rule}" for cost in costs[-1:] for rule in cost.period.findings]

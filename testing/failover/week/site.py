@@ -1,0 +1,89 @@
+"""The machines of the handbook's installation, and their operator, who changes them only with blocks of the manual."""
+
+import json
+import shutil
+import socket
+import time
+from pathlib import Path
+
+from handbook.machines import BRIDGE, MACHINES, SUBNET, Machine, connect, run
+from handbook.manual import Step, filled_in
+
+from .waiting import WAIT_SECONDS, Stuck
+
+PORTS = (10911, 10921, 10931)
+# Between the limits of 85 and 90 % there is room for a new segment of each Raft group.
+DISK_MIB = 600
+
+
+def disk_of(machine: Machine) -> Path:
+    return machine.root / "var/lib/trireme"
+
+
+def mount_memory(directory: Path, mebibytes: int) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    run("mount", "-t", "tmpfs", "-o", f"size={mebibytes}m", "tmpfs", directory)
+
+
+class Site:
+    """Must be made in new network, mount and process namespaces, and ends with them."""
+
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        # What this site has in place of the manual's examples.
+        self.values = {"Topic:orders,Group:billing": "'Topic:orders*,Group:billing*'"}
+        mount_memory(Path("/run/netns"), 1)
+        mount_memory(home / "machines", 4096)
+        run("ip", "link", "set", "lo", "up")
+        run("ip", "link", "add", BRIDGE, "address", "02:00:00:00:00:01", "up", "type", "bridge")
+        run("ip", "address", "add", f"{SUBNET}.100/24", "dev", BRIDGE)
+        self.machines = [Machine(home / "machines", MACHINES.index(name)) for name in ("mq0", "mq1", "mq2", "lb")]
+        *self.servers, self.balancer = self.machines
+        connect(self.machines)
+        for machine in self.servers:
+            (home / machine.name).mkdir()
+            run("mount", "--bind", home / machine.name, machine.root / "var/log")
+            mount_memory(disk_of(machine), DISK_MIB)
+        hosts = (self.balancer.root / "etc/hosts").read_text()
+        (home / "hosts").write_text(f"{hosts}{SUBNET}.100 {socket.gethostname()}\n")
+        run("mount", "--bind", home / "hosts", "/etc/hosts")
+
+    def download(self, package: Path) -> None:
+        for machine in self.servers:
+            shutil.copy(package, machine.root / machine.home.lstrip("/") / "trireme_release.deb")
+
+    def operate(self, steps: list[Step], values: dict[str, str] | None = None) -> None:
+        for step in steps:
+            commands = step.commands
+            for example, value in (self.values | (values or {})).items():
+                commands = commands.replace(example, value)
+            for machine in step.named(self.machines):
+                self.shell(machine, filled_in(commands, machine))
+
+    def shell(self, machine: Machine, commands: str) -> str:
+        """Not for the operator's changes: this prepares the site, observes it, or stands in for the hardware."""
+        with (self.home / "commands.log").open("a", buffering=1) as log:
+            log.write(f"--- {time.strftime('%T')} {machine.name}\n{commands.strip()}\n")
+            status, output = machine.carry_out(commands)
+            log.write(output)
+        if status != 0:
+            raise Stuck(f"on {machine.name}, these commands end with status {status}:\n{commands}\n{output}")
+        return output
+
+    def wait_for_replicas(self) -> None:
+        addresses = [f"{machine.name}:{port}" for machine in self.servers for port in PORTS]
+        self.shell(self.servers[0], "\n".join(f"mqadmin waitForReplica -b {at} -t {WAIT_SECONDS}" for at in addresses))
+
+    def findings(self) -> tuple[str, ...]:
+        """The rules of the doctor's warnings and errors."""
+        output = self.shell(self.servers[0], "mqadmin doctor --json || true")
+        lines = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
+        rules = {line["rule"] for line in lines if line.get("severity") in ("warning", "error")}
+        if not rules and not any(line.get("status") == "ok" for line in lines):
+            raise Stuck(f"the doctor gives no verdict:\n{output}")
+        return tuple(sorted(rules))
+
+    def check_units(self) -> None:
+        for machine in self.servers:
+            if (failed := machine.root / "var/log/failed-units").exists():
+                raise Stuck(f"on {machine.name}, {failed.read_text()}")

@@ -1,0 +1,83 @@
+"""The judge passes a good week, and fails each kind of bad one."""
+
+import unittest
+from dataclasses import replace
+
+from . import tables
+from .history import KINDS, Cause, Message, Period
+from .judge import Cost, Pauses, cost_of, missed_targets
+
+
+class Judge(unittest.TestCase):
+    """Each topic has a message a second: 50 in a crash, and then 50 in an upgrade."""
+
+    def setUp(self) -> None:
+        self.periods = [Period("crash", Cause.FAULT, 0, 50), Period("upgrade", Cause.SERVERS, 50, 100)]
+        self.topics = {
+            kind: [Message("go", kind, n, n % 2, "accept", n, n + 0.25, None, n + 0.5, [n + 0.5]) for n in range(100)]
+            for kind in KINDS
+        }
+
+    def costs(self) -> list[Cost]:
+        messages = [message for topic in self.topics.values() for message in topic]
+        return [cost_of(period, messages, ["go"]) for period in self.periods]
+
+    def expect(self, *missed: str) -> None:
+        self.assertEqual(missed_targets(self.costs()), list(missed))
+
+    def test_a_message_that_no_handler_completes_is_lost_if_it_was_acknowledged(self) -> None:
+        for kind in KINDS:
+            self.topics[kind][7].handled = []
+            self.expect(f"crash: 1 lost, such as orders-go-{kind} 7")
+            self.topics[kind][7].error = "timeout"
+            self.expect()
+
+    def test_only_a_later_message_of_the_same_key_overtakes(self) -> None:
+        self.topics["ordered"][7].handled = [9]
+        self.expect()
+        self.topics["ordered"][7].handled = [10]
+        self.expect("crash: 1 out of order, such as orders-go-ordered 7")
+
+    def test_a_repetition_or_a_failed_send_that_comes_late_is_in_order(self) -> None:
+        self.topics["ordered"][7].handled.append(20)
+        self.topics["ordered"][8].handled, self.topics["ordered"][8].error = [20], "timeout"
+        self.expect()
+
+    def test_a_message_that_was_rolled_back_must_not_arrive(self) -> None:
+        self.topics["transactional"][7].fate = "rollback"
+        self.expect("crash: 1 delivered after a rollback, such as orders-go-transactional 7")
+        self.topics["transactional"][7].handled = []
+        self.expect()
+
+    def test_a_planned_step_may_neither_fail_a_send_nor_leave_it_open(self) -> None:
+        self.topics["plain"][60].error = "busy"
+        self.topics["plain"][99].ended = None
+        self.expect("upgrade: 2 refused, such as orders-go-plain 60 busy")
+
+    def test_a_planned_step_repeats_under_one_percent_also_of_older_messages(self) -> None:
+        self.topics["plain"][7].handled += [10, 11, 12, 60]
+        self.expect()
+        self.topics["plain"][8].handled.append(60)
+        self.expect("upgrade: 2 repeated, such as orders-go-plain 7")
+
+    def test_a_topic_without_traffic_proves_nothing(self) -> None:
+        del self.topics["delayed"][50:]
+        self.expect("upgrade: no send to orders-go-delayed succeeded")
+
+    def test_only_the_last_verdict_must_be_healthy(self) -> None:
+        self.periods[0] = replace(self.periods[0], findings=("disk-filling",))
+        self.expect()
+        self.periods[1] = replace(self.periods[1], findings=("blocked-queue",))
+        self.expect("at the end the doctor finds blocked-queue")
+
+    def test_pauses_span_failed_sends_and_are_only_reported(self) -> None:
+        self.topics["plain"][7].error = self.topics["plain"][8].error = "timeout"
+        self.topics["plain"][20].arrived = 53
+        self.assertEqual([cost.pauses["go"] for cost in self.costs()], [Pauses(2.25, 33, 0.5), Pauses(0.25, 0.5, 0.5)])
+        self.expect()
+
+    def test_the_table_has_the_median_and_the_worst(self) -> None:
+        costs = [replace(self.costs()[0], pauses={"go": Pauses(seconds, 2, 3)}) for seconds in (1, 30, 2)]
+        usual, worst = tables.of_pauses(costs, {"go": "Go"}).splitlines()[2:]
+        self.assertIn("usual | 2.0 · 2.0 · 3.0", usual)
+        self.assertIn("worst | 30.0 · 2.0 · 3.0", worst)
