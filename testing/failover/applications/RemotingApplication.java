@@ -3,7 +3,7 @@ import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.*;
-import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
+import org.apache.rocketmq.client.consumer.rebalance.*;
 import org.apache.rocketmq.client.producer.*;
 import org.apache.rocketmq.client.producer.selector.SelectMessageQueueByHash;
 import org.apache.rocketmq.common.message.Message;
@@ -38,7 +38,9 @@ public class RemotingApplication extends Application implements TransactionListe
     }
 
     AutoCloseable consume(String group, String[] topics) throws Exception {
-        var consumer = new DefaultMQPushConsumer(group, signer, new AllocateMessageQueueAveragely());
+        // As docs/operate/brokers.md advises for topics that get more queues.
+        var strategy = group.endsWith("ordered") ? new AllocateMessageQueueAveragely() : new AllocateMessageQueueConsistentHash();
+        var consumer = new DefaultMQPushConsumer(group, signer, strategy);
         for (var topic : topics) consumer.subscribe(topic, "*");
         if (group.endsWith("ordered")) {
             consumer.registerMessageListener((MessageListenerOrderly) (messages, context) ->

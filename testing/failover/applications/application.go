@@ -119,10 +119,12 @@ func outcome(body []byte) primitive.LocalTransactionState {
 
 func consume(group string, topics []string) rocketmq.PushConsumer {
 	isOrdered, failure := strings.HasSuffix(group, "ordered"), consumer.ConsumeRetryLater
+	// As docs/operate/brokers.md advises for topics that get more queues.
+	strategy := consumer.AllocateByConsistentHash(10)
 	if isOrdered {
-		failure = consumer.SuspendCurrentQueueAMoment
+		failure, strategy = consumer.SuspendCurrentQueueAMoment, consumer.AllocateByAveragely
 	}
-	c, err := rocketmq.NewPushConsumer(consumer.WithNameServer(nameServers), consumer.WithCredentials(user),
+	c, err := rocketmq.NewPushConsumer(consumer.WithNameServer(nameServers), consumer.WithCredentials(user), consumer.WithStrategy(strategy),
 		consumer.WithGroupName(group), consumer.WithInstance(fmt.Sprint(group, os.Getpid())), consumer.WithConsumerOrder(isOrdered))
 	must(err)
 	handle := func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {

@@ -17,6 +17,7 @@ from handbook.manual import follow
 
 from .applications import Applications, User
 from .history import KINDS, Cause, topic_of
+from .installation import SMALL_FILES
 from .site import Site, disk_of, mount_memory
 from .traffic import Traffic
 from .waiting import need, wait
@@ -141,7 +142,9 @@ def add_queues(week: Week) -> None:
 def add_and_drain(week: Week) -> None:
     # On the full disk the new broker would have nothing to delete but new messages.
     mount_memory(disk_of(week.site.servers[0]) / "broker-d", 16384)
-    week.site.operate(follow("operate/brokers.md", "Add brokers"))
+    week.site.operate(
+        follow("operate/brokers.md", "Add brokers"), {"brokerPermission": f"{SMALL_FILES}brokerPermission"}
+    )
     week.applications.resume_transaction_checks()
     week.wait_for_queue("broker-d/")
     week.site.operate(follow("operate/brokers.md", "Remove brokers"))
