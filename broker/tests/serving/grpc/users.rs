@@ -224,24 +224,37 @@ async fn no_call_reaches_a_system_topic() {
     broker.stop().await.unwrap();
 }
 
+async fn replica(world: &World, number: u8, peers: &str) -> Broker {
+    let id = format!("n{number}");
+    let own = [
+        ("enableDLegerCommitLog", "true"),
+        ("dLegerGroup", "broker-a"),
+        ("dLegerPeers", peers),
+        ("dLegerSelfId", &id),
+        NAMESRV,
+    ];
+    world.start(number, &[&KEYS[..], &own].concat()).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_replica_that_starts_before_its_group_forwards_and_says_that_it_is_no_member() {
+    let world = World::new();
+    let _names = name_server(&world);
+    let outside = replica(&world, 2, "n1-10.0.0.1:40911;n2-10.0.0.2:40911").await;
+    let _member = replica(&world, 1, "n1-10.0.0.1:40911").await;
+    pass(20).await;
+    let connection = world.client(2, "stranger").await;
+    assert_eq!(send(&signed(&connection, "c", "admin", "secret-1"), "forwarded").await, Code::Ok);
+    assert!(outside.needs_operator().unwrap().contains("n2 is not a member"));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_replica_without_the_tables_forwards_and_shows_the_administrator_only_its_status() {
     let world = World::new();
     let _names = name_server(&world);
-    let replica = async |number: u8, peers: &str| {
-        let id = format!("n{number}");
-        let own = [
-            ("enableDLegerCommitLog", "true"),
-            ("dLegerGroup", "broker-a"),
-            ("dLegerPeers", peers),
-            ("dLegerSelfId", &id),
-            NAMESRV,
-        ];
-        world.start(number, &[&KEYS[..], &own].concat()).await
-    };
-    let _member = replica(1, "n1-10.0.0.1:40911").await;
+    let _member = replica(&world, 1, "n1-10.0.0.1:40911").await;
     pass(5).await;
-    let _outside = replica(2, "n1-10.0.0.1:40911;n2-10.0.0.2:40911").await;
+    let _outside = replica(&world, 2, "n1-10.0.0.1:40911;n2-10.0.0.2:40911").await;
     let connection = world.client(2, "stranger").await;
     let admin = signed(&connection, "c", "admin", "secret-1");
     assert_eq!(send(&admin, "forwarded").await, Code::Ok);

@@ -23,21 +23,26 @@ impl RaftReplica {
     /// Checks, before a replica belongs to a group, whether it has the id that its file says, and whether the group exists
     /// already.
     pub(super) async fn check_place(&self) -> Result<(), OperationError> {
-        let mut status = self.log.status();
-        if is_settled(&status.borrow()) {
+        if is_settled(&self.log.status().borrow()) {
             return Ok(());
         }
         let answers = self.log.who_answers(self.peer_addresses()).await?;
         self.check_id(&answers)?;
         if answers.values().any(|answer| *answer == Answerer::Taken) {
-            let settled = status.wait_for(is_settled);
-            if tokio::time::timeout(LEADER_WITHIN, settled).await.is_err() && self.log.stand_outside() {
-                // The status changes a moment later, and the broker's start reads it.
-                let outside = status.wait_for(|status| status.outcast.is_some());
-                drop(tokio::time::timeout(LEADER_WITHIN, outside).await);
-            }
+            self.expect_leader().await;
         }
         Ok(())
+    }
+
+    /// Waits a moment for the leader of a group that exists. Unless it calls, this replica is no member.
+    pub(super) async fn expect_leader(&self) {
+        let mut status = self.log.status();
+        let settled = status.wait_for(is_settled);
+        if tokio::time::timeout(LEADER_WITHIN, settled).await.is_err() && self.log.stand_outside() {
+            // The status changes a moment later, and the broker's start reads it.
+            let outside = status.wait_for(|status| status.outcast.is_some());
+            drop(tokio::time::timeout(LEADER_WITHIN, outside).await);
+        }
     }
 
     /// Checks that its own address leads to this replica, and no other address does.

@@ -35,7 +35,12 @@ impl RaftReplica {
             let bootstrap = self.bootstrap(self.runtime.now(), with_majority);
             let is_first = rank == 0 || lacks_members || self.log.holds_classic_store();
             if is_first || bootstrap == Bootstrap::Majority {
-                match self.log.initialize(self.peer_addresses(), bootstrap).await {
+                let outcome = self.log.initialize(self.peer_addresses(), bootstrap).await;
+                if matches!(outcome, Err(GroupError::AlreadyFormed)) {
+                    // The group may have been down when this replica started.
+                    self.expect_leader().await;
+                }
+                match outcome {
                     Ok(()) => tracing::info!(group = self.name, ?bootstrap, "the group is formed"),
                     Err(error) if logged == error.to_string() => tracing::debug!(%error, "not formed yet"),
                     Err(error) => {
