@@ -46,6 +46,7 @@ impl Batch {
         writer: &MessageWriter,
         topics: &TopicTable,
         messages: &[Delayed<'_>],
+        admission: Admission,
         wake: &Wake,
     ) -> Self {
         let place = |number: usize| messages[number].message.physical_offset;
@@ -53,7 +54,7 @@ impl Batch {
             let Delayed { message, for_timers } = &messages[number];
             match for_timers {
                 Some(due_ms) => to_timers(writer, message, *due_ms, done),
-                None => deliver(writer, topics, message, "", done),
+                None => deliver(writer, topics, message, "", admission, done),
             }
         });
         let offsets = messages.iter().map(|delayed| delayed.message.queue_offset).collect();

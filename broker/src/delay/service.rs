@@ -13,7 +13,7 @@ use bytes::Bytes;
 use protocol::message::MessageView;
 use protocol::topic;
 use runtime::{Next, Wake, Work};
-use store::{GetStatus, ReadRequest, ReadResult};
+use store::{Admission, GetStatus, ReadRequest, ReadResult};
 
 use super::deliver::{Batch, Delayed, Delivered as Outcome};
 use super::feature::DelayFeature;
@@ -261,7 +261,12 @@ impl Levels {
         let moves_before = self.parts.feature.moves_before.load(Relaxed);
         let position = store.queue_positions().needed_from(topic::SCHEDULE, queue, from);
         let is_move = position < moves_before;
-        let until_ms = if is_move { i64::MAX } else { now_ms.min(self.timers_done_ms(level)) };
+        let admission = if is_move { Admission::Move } else { Admission::Delivery };
+        let due_until_ms = now_ms.min(self.timers_done_ms(level));
+        // A message that is due moves by its delivery. As a timer it would need its space twice more.
+        let to_timers =
+            is_move && self.read(level.level, from, 1, now_ms, due_until_ms)?.0.status != GetStatus::Found;
+        let until_ms = if to_timers { i64::MAX } else { due_until_ms };
         for count_max in [BATCH, 1] {
             let (read, next_due) = self.read(level.level, from, count_max, now_ms, until_ms)?;
             if read.status != GetStatus::Found {
@@ -278,7 +283,7 @@ impl Levels {
                 level.rests_until = Some(now + wait.min(WAITING_PERIOD));
                 return Ok(wait.min(TICK));
             }
-            match self.delayed(level.level, &read.slices, now_ms, is_move) {
+            match self.delayed(level.level, &read.slices, now_ms, to_timers) {
                 Ok(mut messages) => {
                     if is_move {
                         let count = messages
@@ -292,7 +297,7 @@ impl Levels {
                         return Ok(TICK);
                     }
                     level.guard = guard;
-                    level.batch = Some(Batch::begin(writer, topics, &messages, &self.wake));
+                    level.batch = Some(Batch::begin(writer, topics, &messages, admission, &self.wake));
                     return Ok(Duration::ZERO);
                 }
                 // One of them is damaged. They are read one by one, so that it delays no other.
@@ -354,7 +359,7 @@ impl Levels {
         level: u32,
         slices: &'a [Bytes],
         now_ms: i64,
-        is_move: bool,
+        to_timers: bool,
     ) -> Result<Vec<Delayed<'a>>, BrokerError> {
         let writer = &self.parts.writer;
         let queue = writer.store.find_queue(topic::SCHEDULE, DelayLevels::queue(level));
@@ -364,7 +369,7 @@ impl Levels {
             let message = message?;
             message.verify_crc()?;
             let mut for_timers = None;
-            if is_move {
+            if to_timers {
                 let unit =
                     queue.as_ref().map(|queue| queue.unit(message.queue_offset)).transpose()?.flatten();
                 let by_level = || message.store_timestamp.saturating_add(delay);

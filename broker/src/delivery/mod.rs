@@ -5,6 +5,7 @@ mod service;
 
 use protocol::message::{MessageFields, MessageView};
 use protocol::properties::PROPERTIES_BYTES_MAX;
+use store::Admission;
 
 use crate::error::BrokerError;
 use crate::log::OnAppended;
@@ -23,6 +24,7 @@ pub(crate) fn deliver(
     topics: &TopicTable,
     message: &MessageView<'_>,
     more_properties: &str,
+    admission: Admission,
     done: OnAppended,
 ) -> Result<(), BrokerError> {
     let (topic, queue) = destination_of(message)?;
@@ -33,5 +35,5 @@ pub(crate) fn deliver(
         more_properties: if has_room { more_properties } else { "" },
         ..writer.copy_of(message, &properties, topic, queue)
     };
-    writer.append_delivered(&copy, false, done)
+    writer.append_delivered(admission, &copy, false, done)
 }

@@ -162,6 +162,7 @@ impl MessageWriter {
     /// Puts a message that has waited into its own topic, and into the light queues that it was accepted for.
     pub(crate) fn append_delivered(
         &self,
+        admission: Admission,
         message: &MessageFields<'_>,
         wait: bool,
         done: OnAppended,
@@ -170,7 +171,7 @@ impl MessageWriter {
         let is_due =
             |_: &&str| names::get(message.properties, light::POSITION).is_some_and(|at| at.starts_with('-'));
         let Some(queues) = accepted_queues(message.properties).filter(is_due) else {
-            return self.append_as(Admission::Delivery, message, wait, done);
+            return self.append_as(admission, message, wait, done);
         };
         if let Err(error) = self.store.light().check_searched() {
             // A failed append is tried again; an error of this function would end the message.
@@ -191,7 +192,7 @@ impl MessageWriter {
             );
         }
         self.append_unchanged(
-            Admission::Delivery,
+            admission,
             &MessageFields { properties: &text, more_properties: "", ..*message },
             wait,
             done,

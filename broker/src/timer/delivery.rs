@@ -52,7 +52,7 @@ fn deliver_one(
     let mut more = String::with_capacity(64);
     names::append(&mut more, names::TIMER_ENQUEUE_MS, &message.store_timestamp.to_string());
     names::append(&mut more, names::TIMER_DEQUEUE_MS, &now_ms.to_string());
-    deliver_message(writer, topics, &message, &more, done)
+    deliver_message(writer, topics, &message, &more, Admission::Delivery, done)
 }
 
 /// Appends copies of messages that still wait.

@@ -214,7 +214,7 @@ impl Transactions {
             prepared_transaction_offset: signed(half.physical_offset),
             ..self.writer.copy_of(&half, &properties, topic, queue)
         };
-        self.writer.append_delivered(&message, true, appended)
+        self.writer.append_delivered(Admission::Delivery, &message, true, appended)
     }
 
     /// Appends the record that ends a half message without delivering it.
