@@ -390,9 +390,12 @@ impl Puller {
             && pull.light_begin.is_some()
             && pull.light_begin != self.light_begin(&pull.topic);
         if is_negative || has_expired {
+            // Java 4's orderly consumer pulls at -1 after a timeout of its offset query, and commits where it is moved to.
+            let stored = self.parts.offsets.get(&pull.group.config.group_name, pull.topic.name(), pull.queue);
+            let stored = stored.map(unsigned).filter(|stored| is_negative && *stored <= read.max_offset);
             return Ok(ReadResult {
                 status: GetStatus::OffsetTooSmall,
-                next_begin_offset: read.min_offset,
+                next_begin_offset: stored.unwrap_or(0).max(read.min_offset),
                 slices: Vec::new(),
                 count: 0,
                 bytes: 0,

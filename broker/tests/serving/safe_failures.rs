@@ -124,3 +124,16 @@ async fn a_withheld_response_does_not_delay_a_shutdown() {
     broker.stop().await.expect("it stops");
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_that_pulls_without_an_offset_is_moved_to_that_of_its_group() {
+    let (_world, broker, client) = World::serving(&[]).await;
+    for body in ["consumed", "waiting"] {
+        client.send("T", 0, body, "").await;
+    }
+    assert_eq!(client.pull("G", "T", 0, -1).await.next, 0);
+    assert_eq!(client.commit("G", "T", 0, 1).await, 0);
+    let moved = client.pull("G", "T", 0, -1).await;
+    assert_eq!((moved.code, moved.next), (21, 1));
+    broker.stop().await.expect("it stops");
+}
