@@ -6,7 +6,7 @@ use ::diagnostics::GROUP_VIEW;
 use protocol::body::Body;
 use protocol::header::{
     RaftAddReplicaRequestHeader, RaftAnnounceReplicaRequestHeader, RaftRemoveReplicaRequestHeader,
-    RaftTransferLeaderRequestHeader, RaftUpdateReplicaRequestHeader,
+    RaftTransferLeaderRequestHeader, RaftUpdateReplicaRequestHeader, ZONE_NAME,
 };
 use protocol::{RequestCode, own_fields};
 
@@ -146,6 +146,10 @@ async fn announce_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
         return Err(BrokerError::StoreUnknown { node: header.node.into() });
     }
     replica.announce(node, header.address.into()).await?;
+    let known = parts.shared_config.group_zone().filter(|known| known.home == header.node.as_str());
+    if let Some((known, name)) = known.zip(request.command.ext_fields.get(ZONE_NAME)) {
+        change(&*parts.log, &[GroupZone { name: name.to_owned(), ..known }.change()]).await?;
+    }
     Ok(success())
 }
 

@@ -1,13 +1,15 @@
 //! A replica announces the address for its clients to the group as soon as there is a leader. A replica that follows it later then
-//! knows the address at once, and operators see it before this replica has ever led.
+//! knows the address at once, and operators see it before this replica has ever led. The home of the group's zone also announces
+//! a change of its zone.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::Tasks;
-use protocol::header::RaftAnnounceReplicaRequestHeader;
+use protocol::header::{RaftAnnounceReplicaRequestHeader, ZONE_NAME};
 use protocol::{RemotingCommand, RequestCode};
 
+use super::group_zone;
 use crate::parts::BrokerParts;
 use crate::request::Forwarder;
 
@@ -25,11 +27,16 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>, forwarder: &Arc<For
 
 async fn keep_announced(parts: &BrokerParts, forwarder: &Forwarder) {
     loop {
-        if let Some(replica) = parts.log.replica().filter(|replica| !replica.is_announced()) {
+        let zone = group_zone::to_announce(parts);
+        if let Some(replica) = parts.log.replica().filter(|replica| !replica.is_announced() || zone.is_some())
+        {
             let address = parts.identity.address.to_string().into();
             let (node, store) = (replica.node_name().into(), replica.store_name().into());
             let header = RaftAnnounceReplicaRequestHeader { node, address, store };
-            let request = RemotingCommand::request_with(RequestCode::RaftAnnounceReplica, &header);
+            let mut request = RemotingCommand::request_with(RequestCode::RaftAnnounceReplica, &header);
+            if let Some(zone) = &zone {
+                request.ext_fields.insert(ZONE_NAME, zone);
+            }
             if let Some(answer) = forwarder.ask_leader(request).await {
                 tracing::debug!(code = answer.code, "announced this replica's client address to the leader");
             }

@@ -1,7 +1,8 @@
 //! Keeps a Raft group in one zone, wherever a failover puts its leader.
 //!
 //! The group's log has its zone, and every replica registers that. It is the zone of the group's *home* replica, which records it
-//! when it leads. The home is the most preferred leader. Without one it is the first leader, or the last target of `transferLeader`.
+//! when it leads, and otherwise announces a change. The home is the most preferred leader. Without one it is the first leader, or
+//! the last target of `transferLeader`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +44,13 @@ async fn keep(parts: Arc<BrokerParts>) {
             () = grid.sleep(PERIOD) => {}
         }
     }
+}
+
+/// This replica's zone, if it is the home and has changed it.
+pub(super) fn to_announce(parts: &BrokerParts) -> Option<String> {
+    let (known, config) = (parts.shared_config.group_zone()?, parts.config.get());
+    let own = config.broker.zone.trim();
+    (known.name != own && known.home == parts.log.replica()?.node_name()).then(|| own.to_owned())
 }
 
 /// This replica's zone, if the group is to have it and does not yet.

@@ -268,6 +268,24 @@ async fn a_group_without_a_preferred_leader_moves_to_the_zone_of_a_transfer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_group_takes_the_new_zone_of_a_home_that_no_longer_leads() {
+    let (mut trio, _names) = start(&[GROUP, ("rocketmq.zone", "az1")]).await;
+    let in_zone = |zone: &str| stock_request().with_ext("__ZONE_MODE", "true").with_ext(ZONE_NAME, zone);
+    until_route(&trio, NAME_SERVER, in_zone("az1"), &WITH_GROUP).await;
+    for zone in ["az2", ""] {
+        trio.stop_one(1).await;
+        trio.set("rocketmq.zone", zone);
+        trio.start_again(1).await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        for asked in ["az1", "az2"] {
+            let brokers = brokers(&trio, NAME_SERVER, in_zone(asked)).await;
+            assert_eq!(brokers.is_empty(), asked != zone, "{asked} {zone}");
+        }
+    }
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reply_reaches_a_requester_that_is_connected_only_to_a_follower() {
     let (trio, _names) = start(&[GROUP]).await;
     let (asking, answering) = (trio.client(0), trio.client(2));
