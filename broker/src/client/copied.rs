@@ -1,4 +1,4 @@
-//! The consumers that a replica has copied from its peers at startup, until their own heartbeats arrive. Pure.
+//! The consumers that a replica has copied from its peers, until their own heartbeats arrive. Pure.
 //!
 //! Always true: a member is copied once at most. Its copy ends with its first heartbeat here, or when any peer that listed it no
 //! longer does. So replicas that copy from each other cannot keep a departed member alive.

@@ -1,13 +1,16 @@
 //! A replica that starts copies the members and subscriptions of all consumer groups from its peers (docs/adr/0075). A consumer
-//! may need a minute to find the replica in its route and send it a heartbeat.
+//! may need a minute to find the replica in its route and send it a heartbeat. The same holds for a replica that was frozen or cut
+//! off, so a new leader copies those of the former one.
 //!
-//! Always true: a peer that is down delays readiness by one timeout at most. No copy outlives `channelExpiredTimeout`.
+//! Always true: a peer that is down delays readiness by one timeout at most. All copies end `channelExpiredTimeout` after this
+//! replica has started or last become the leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use protocol::body::{Body, ConsumerConnection};
 use protocol::header::GetConsumerConnectionListRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
@@ -15,8 +18,8 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use super::clients::Clients;
 use crate::config::LiveConfig;
 use crate::consumer_group::GroupTable;
-use crate::log::BrokerLog;
 use crate::log::raft::RaftReplica;
+use crate::log::{BrokerLog, Leadership};
 use crate::request::OtherReplicas;
 
 /// In GET_CONSUMER_CONNECTION_LIST: the list is to include the receiver's copies, so that they outlast a quick rolling restart.
@@ -40,6 +43,8 @@ pub(crate) struct PeerConsumers {
     pub(crate) replicas: Arc<OtherReplicas>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
+    /// The last other leader, until this replica leads and has asked it for all groups.
+    pub(crate) former_leader: Mutex<Option<String>>,
 }
 
 impl PeerConsumers {
@@ -47,18 +52,49 @@ impl PeerConsumers {
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(replica) = self.log.replica() else { return };
         self.until_caught_up(replica).await;
-        let lifetime = self.config.get().broker.channel_expired_timeout.duration();
-        let _ = tokio::time::timeout(lifetime, self.follow(replica.others())).await;
-        self.clients.drop_copies();
+        let mut unasked = BTreeSet::from_iter(replica.others());
+        loop {
+            let keep_copies = async {
+                let lifetime = self.config.get().broker.channel_expired_timeout.duration();
+                let _ = tokio::time::timeout(lifetime, self.follow(replica.others(), &mut unasked)).await;
+                unasked.clear();
+                self.clients.drop_copies();
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = keep_copies => {}
+                () = self.copy_former_leader() => {}
+            }
+        }
+    }
+
+    /// Waits until this replica replaces a leader, and asks that one once. If it answered later, its lists would be stale.
+    async fn copy_former_leader(&self) {
+        let mut leadership = self.log.leadership();
+        let former = loop {
+            let current = leadership.borrow_and_update().clone();
+            let former = self.former_leader.lock().clone();
+            match (current, former) {
+                (Leadership::Leads { .. }, Some(former)) => break former,
+                (Leadership::Follows { leader, .. }, _) => *self.former_leader.lock() = leader,
+                _ => {}
+            }
+            leadership.changed().await.expect("the log keeps the sender");
+        };
+        let all = self.groups.read().names();
+        self.copy(&former, &all).await;
+        *self.former_leader.lock() = None;
     }
 
     /// Updates the copies of one group. A peer may just have notified its members that one of them has left.
     pub(super) async fn refresh(&self, group: &str) {
         let has_copies = self.clients.read().copied.get(group).is_some();
-        if has_copies {
-            let peers = self.log.replica().map(RaftReplica::others).unwrap_or_default();
-            join_all(peers.iter().map(|peer| self.copy_group(peer, group, REFRESH_WITHIN))).await;
-        }
+        let peers = match self.log.replica() {
+            Some(replica) if has_copies => replica.others(),
+            _ => Vec::from_iter(self.former_leader.lock().clone()),
+        };
+        join_all(peers.iter().map(|peer| self.copy_group(peer, group, REFRESH_WITHIN))).await;
     }
 
     /// The names of the groups and the addresses of the peers come from the log.
@@ -74,17 +110,16 @@ impl PeerConsumers {
         }
     }
 
-    async fn follow(&self, peers: Vec<String>) {
+    /// `unasked` has the peers that have yet to list all groups once.
+    async fn follow(&self, peers: Vec<String>, unasked: &mut BTreeSet<String>) {
         let all = self.groups.read().names();
-        // The peers that have listed all groups once.
-        let mut complete = BTreeSet::new();
         loop {
             let copied = self.clients.read().copied.names();
-            let groups_for = |peer| if complete.contains(peer) { &copied } else { &all };
+            let groups_for = |peer| if unasked.contains(peer) { &all } else { &copied };
             let answered = join_all(peers.iter().map(|peer| self.copy(peer, groups_for(peer)))).await;
-            complete.extend(peers.iter().zip(answered).filter(|(_, has)| *has).map(|(peer, _)| peer.clone()));
+            unasked.retain(|unasked| peers.iter().zip(&answered).any(|(peer, has)| peer == unasked && !has));
             self.clients.note_copied();
-            if complete.len() == peers.len() && self.clients.read().copied.names().is_empty() {
+            if unasked.is_empty() && self.clients.read().copied.names().is_empty() {
                 return;
             }
             tokio::time::sleep(PERIOD).await;

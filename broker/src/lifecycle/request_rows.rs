@@ -77,6 +77,7 @@ fn client_rows(parts: &BrokerParts, tasks: &daemon::Tasks) -> Vec<Row> {
         replicas: Arc::clone(&replicas),
         log: Arc::clone(&parts.log),
         config: Arc::clone(&parts.config),
+        former_leader: Default::default(),
     });
     tasks.until_stopped("consumers of peers", Arc::clone(&peers).run());
     let lists = ClientLists { peers, clients: Arc::clone(&parts.clients), replicas: Arc::clone(&replicas) };

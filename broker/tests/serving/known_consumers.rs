@@ -92,3 +92,37 @@ async fn a_silent_peer_does_not_keep_a_replica_from_becoming_ready() {
     assert_eq!(members(&trio.client(0), "G").await.1, ["c1"]);
     trio.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_missed_the_heartbeats_leads_with_the_members_of_the_former_leader() {
+    let trio = start().await;
+    trio.hand_over_to(1).await;
+    sleep(Duration::from_secs(1)).await;
+    let (_one, two) = (join(&trio, "c1").await, trio.client(1));
+    two.consume("c2", "G", "T", "*").await;
+    two.consume("c2", "H", "T", "*").await;
+    trio.hand_over_to(0).await;
+    let client = trio.client(0);
+    assert_eq!(members(&client, "G").await.1, ["c1", "c2"]);
+    sleep(Duration::from_secs(1)).await;
+    let pull = PullMessageRequestHeader { sys_flag: 0, sub_version: 1, ..pull_header("H", "T", 0, 0) };
+    assert_eq!(client.pull_with(&pull).await.bodies(), ["first"]);
+    two.connection().await.close();
+    until_asked("c2 has left", async || members(&client, "G").await.1 == ["c1"]).await;
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_former_leader_that_returns_brings_no_stale_member() {
+    let trio = start().await;
+    trio.hand_over_to(0).await;
+    let (_one, stale) = (join(&trio, "c1").await, trio.client(0));
+    sleep(Duration::from_secs(1)).await;
+    stale.consume("c2", "G", "T", "*").await;
+    [1, 2].into_iter().for_each(|other| trio.memory().cut(host(0), host(other)));
+    sleep(Duration::from_secs(20)).await;
+    [1, 2].into_iter().for_each(|other| trio.memory().mend(host(0), host(other)));
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(members(&trio.client(1), "G").await.1, ["c1"]);
+    trio.stop().await;
+}
