@@ -24,6 +24,7 @@ from .waiting import need, wait
 
 FREEZE_SECONDS = 20
 BOOT_SECONDS = 10
+SERVES_ITS_CERTIFICATE = "openssl s_client -connect $HOSTNAME:10911 < /dev/null | openssl x509 | cmp - /root/server.pem"
 
 
 @dataclass(frozen=True)
@@ -123,6 +124,8 @@ def change_keys(week: Week) -> None:
     week.site.operate(follow("operate/keys.md", "The administrator's password"))
     week.site.values["<admin password>"] = "<new admin password>"
     week.site.operate(follow("operate/upgrade.md", "Restart the name servers"))
+    for machine in week.site.servers:
+        week.site.shell(machine, SERVES_ITS_CERTIFICATE)
 
 
 def change_user(week: Week) -> None:

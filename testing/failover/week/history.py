@@ -33,7 +33,8 @@ class Message:
 
     @property
     def is_missing(self) -> bool:
-        return self.is_acknowledged and self.fate != "rollback" and not self.handled
+        is_stored = self.is_acknowledged or self.arrived is not None
+        return is_stored and self.fate != "rollback" and not self.handled
 
     def __str__(self) -> str:
         return f"{topic_of(self.client, self.kind)} {self.number} {self.error or ''}".strip()

@@ -1,12 +1,15 @@
-"""Counts what each event cost the applications, and compares that with the targets. It has no excuses."""
+"""Counts what each event cost the applications, and compares that with the targets."""
 
 import math
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import NamedTuple
 
 from .history import KINDS, Cause, Message, Period, topic_of
 
 REPEATED_SHARE_MAX = 0.01
+# The applications ask for 5 s, and Python rounds down to whole ones.
+DELAY_SECONDS_MIN = 3.5
 
 
 class Pauses(NamedTuple):
@@ -26,6 +29,7 @@ class Cost:
     lost: list[Message]
     out_of_order: list[Message]
     rolled_back: list[Message]
+    early: list[Message]
     repeated: list[Message]
     refused: list[Message]
     idle_topics: list[str]
@@ -59,7 +63,7 @@ def pauses_of(messages: list[Message], period: Period) -> Pauses:
 
 
 def cost_of(period: Period, messages: list[Message], clients: list[str]) -> Cost:
-    """A delivery counts in the period in which it happened, and a send in the one in which it ended."""
+    """A send counts in the period in which it ended. A repetition counts in those of both deliveries: either may be its cause."""
     sent = [m for m in messages if period.has(m.begun if m.ended is None else m.ended)]
     busy = {(m.client, m.kind) for m in sent if m.is_acknowledged}
     return Cost(
@@ -68,7 +72,8 @@ def cost_of(period: Period, messages: list[Message], clients: list[str]) -> Cost
         lost=[m for m in sent if m.is_missing],
         out_of_order=[m for m in overtaken(messages) if period.has(m.handled[0])],
         rolled_back=[m for m in sent if m.fate == "rollback" and m.handled],
-        repeated=[m for m in messages for time in m.handled[1:] if period.has(time)],
+        early=[m for m in sent if m.kind == "delayed" and m.arrived and m.arrived < m.begun + DELAY_SECONDS_MIN],
+        repeated=[m for m in messages for times in pairwise(m.handled) if any(map(period.has, times))],
         refused=[m for m in sent if not m.is_acknowledged],
         idle_topics=[topic_of(client, kind) for client in clients for kind in KINDS if (client, kind) not in busy],
         pauses={client: pauses_of([m for m in messages if m.client == client], period) for client in clients},
@@ -79,7 +84,12 @@ def missed_targets(costs: list[Cost]) -> list[str]:
     missed = []
     for cost in costs:
         event = cost.period.event
-        wrong = {"lost": cost.lost, "out of order": cost.out_of_order, "delivered after a rollback": cost.rolled_back}
+        wrong = {
+            "lost": cost.lost,
+            "out of order": cost.out_of_order,
+            "delivered after a rollback": cost.rolled_back,
+            "early": cost.early,
+        }
         if cost.period.cause is Cause.SERVERS:
             wrong["refused"] = cost.refused
             if len(cost.repeated) >= REPEATED_SHARE_MAX * cost.acknowledged:

@@ -1,9 +1,10 @@
 """The results as Markdown."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from statistics import median
 
-from .history import Cause
+from .history import Cause, Message
 from .judge import Cost, Pauses
 
 FAULTS = {"crash": "a process crashes", "freeze": "a machine freezes"}
@@ -18,6 +19,12 @@ def cell(pauses: Iterable[Pauses], choose: Callable[[Iterable[float]], float]) -
     return " · ".join(f"{choose(seconds):.1f}" for seconds in zip(*pauses, strict=True))
 
 
+def count(messages: list[Message]) -> str:
+    """With the topic that has the most of them."""
+    worst = Counter(f"{message.client} {message.kind}" for message in messages).most_common(1)
+    return str(len(messages)) + "".join(f" ({topic}: {number})" for topic, number in worst)
+
+
 def of_events(costs: list[Cost]) -> str:
     head = ["event", "seconds", "acknowledged", "lost", "out of order", "repeated", "refused"]
     rows = [
@@ -25,7 +32,7 @@ def of_events(costs: list[Cost]) -> str:
             cost.period.event,
             f"{cost.period.end - cost.period.start:.0f}",
             str(cost.acknowledged),
-            *(str(len(found)) for found in (cost.lost, cost.out_of_order, cost.repeated, cost.refused)),
+            *(count(found) for found in (cost.lost, cost.out_of_order, cost.repeated, cost.refused)),
             cell(cost.pauses.values(), max),
             ", ".join(cost.period.findings) or "healthy",
         ]

@@ -17,6 +17,8 @@ class Judge(unittest.TestCase):
             kind: [Message("go", kind, n, n % 2, "accept", n, n + 0.25, None, n + 0.5, [n + 0.5]) for n in range(100)]
             for kind in KINDS
         }
+        for message in self.topics["delayed"]:
+            message.arrived = message.begun + 5
 
     def costs(self) -> list[Cost]:
         messages = [message for topic in self.topics.values() for message in topic]
@@ -25,11 +27,13 @@ class Judge(unittest.TestCase):
     def expect(self, *missed: str) -> None:
         self.assertEqual(missed_targets(self.costs()), list(missed))
 
-    def test_a_message_that_no_handler_completes_is_lost_if_it_was_acknowledged(self) -> None:
+    def test_a_message_that_no_handler_completes_is_lost_if_it_was_stored(self) -> None:
         for kind in KINDS:
             self.topics[kind][7].handled = []
             self.expect(f"crash: 1 lost, such as orders-go-{kind} 7")
             self.topics[kind][7].error = "timeout"
+            self.expect(f"crash: 1 lost, such as orders-go-{kind} 7 timeout")
+            self.topics[kind][7].arrived = None
             self.expect()
 
     def test_only_a_later_message_of_the_same_key_overtakes(self) -> None:
@@ -59,6 +63,16 @@ class Judge(unittest.TestCase):
         self.expect()
         self.topics["plain"][8].handled.append(60)
         self.expect("upgrade: 2 repeated, such as orders-go-plain 7")
+
+    def test_a_later_fault_does_not_hide_what_a_planned_step_repeats(self) -> None:
+        self.periods = [Period("upgrade", Cause.SERVERS, 0, 50), Period("crash", Cause.FAULT, 50, 100)]
+        for message in self.topics["plain"][:2]:
+            message.handled.append(60)
+        self.expect("upgrade: 2 repeated, such as orders-go-plain 0")
+
+    def test_a_delayed_message_must_wait(self) -> None:
+        self.topics["delayed"][7].arrived = 8
+        self.expect("crash: 1 early, such as orders-go-delayed 7")
 
     def test_a_topic_without_traffic_proves_nothing(self) -> None:
         del self.topics["delayed"][50:]
