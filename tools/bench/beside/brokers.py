@@ -17,6 +17,7 @@ BINARIES = ROOT / "target/release"
 START_SECONDS = 300
 # Source: RocketMQ `RequestCode`.
 SEND, PULL, UPDATE_OFFSET, UPDATE_CONFIG, CLUSTER_INFO, UPDATE_GROUP = 10, 11, 15, 25, 106, 200
+MAX_OFFSET, SET_READ_MODE = 30, 2004
 
 Keys = Mapping[str, object]
 Found = TypeVar("Found")
@@ -87,9 +88,14 @@ class Connection:
 
     def pull(self, topic: str, queue: int, offset: int) -> int:
         """Returns the next offset. A response without a message is an error."""
+        return self.pull_records(topic, queue, offset)[0]
+
+    def pull_records(self, topic: str, queue: int, offset: int) -> tuple[int, bytes]:
+        """Returns the messages too."""
         fields = {"consumerGroup": "old", "topic": topic, "queueId": queue, "queueOffset": offset, "maxMsgNums": 32,
                   "sysFlag": 4, "subscription": "*", "subVersion": 0, "commitOffset": 0, "suspendTimeoutMillis": 0}
-        return int(self.call(PULL, fields)[0]["nextBeginOffset"])
+        response, records = self.call(PULL, fields)
+        return int(response["nextBeginOffset"]), records
 
 
 def until(what: str, found: Callable[[], Found | None], servers: Sequence[Server], pause: float = 0.02) -> Found:

@@ -1,6 +1,6 @@
 """All cases, in the order of their tables."""
 
-from beside.cases import floor, groups, history, importing, lite, masters, peers, scale, tiered
+from beside.cases import cold, floor, groups, history, importing, lite, masters, peers, scale, tiered
 
 CASES = [*peers.CASES, *floor.CASES, *masters.CASES, *groups.CASES, *scale.CASES, *lite.CASES, *tiered.CASES,
-         *history.CASES, *importing.CASES]
+         *history.CASES, *importing.CASES, *cold.CASES]

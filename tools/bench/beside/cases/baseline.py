@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from beside.brokers import Keys
-from beside.cases import lite
+from beside.cases import cold, lite
 from beside.cluster import SYNCED, Cluster, Outcome, cluster_in, group, master, middle, number_in
 from beside.processes import output_of
 from beside.run import Case, Cell, Run, beside
@@ -16,6 +16,12 @@ Loads = Callable[[Cluster], dict[str, Outcome]]
 def sends(cluster: Cluster) -> dict[str, Outcome]:
     return {"send": cluster.line("send", "--connections=16", "--in-flight=16"), "pull": cluster.line("pull"),
             "gRPC send": cluster.line("grpc", "send", "--topic=GRPC")}
+
+
+def peaks(cluster: Cluster) -> dict[str, Outcome]:
+    return {"single sends": cluster.load("--topic=BENCH"), "a backlog in memory": cluster.line("pull"),
+            "batches": cluster.load("--batch=32", "--in-flight=8"),
+            "sends with a consumer at the end": cluster.load("--topic=END", "--consumers=1")}
 
 
 def receives(cluster: Cluster) -> dict[str, Outcome]:
@@ -51,6 +57,8 @@ def compare(kind: str, layout: Callable[[], list[Keys]], keys: Keys, loads: Load
 CASES = [
     Case("baseline/master", 120, partial(compare, "a master", master, {}, sends)),
     Case("baseline/group", 130, partial(compare, "a group", group, SYNCED, sends)),
+    Case("baseline/peaks", 170, partial(compare, "an unsynced group", group, {}, peaks)),
     Case("baseline/receives/master", 190, partial(compare, "a master", master, lite.KEYS, receives)),
     Case("baseline/receives/group", 240, partial(compare, "a group", group, {**SYNCED, **lite.KEYS}, receives)),
+    *cold.BASELINE_CASES,
 ]
