@@ -24,7 +24,7 @@ impl Popper {
         parts.topics.get_or_light(name, &parts.store, &*parts.log, &parts.config)
     }
 
-    fn is_light(&self, topic: &str, queue: u32) -> bool {
+    pub(super) fn is_light(&self, topic: &str, queue: u32) -> bool {
         light::is_light(topic) && queue == 0 && self.parts.store.find_queue(topic, queue).is_none()
     }
 

@@ -75,6 +75,8 @@ impl PopFeature {
         for retry in self.runtime.blocking(find).await? {
             let reason = if retry.is_ordered {
                 "the group consumes in order, and the messages after them are being deleted"
+            } else if popper.is_light(&retry.name.topic, retry.name.queue) {
+                "they are in a light queue"
             } else if is_crowded {
                 "most of the log waits for a retry"
             } else if popper.parts.log.group_version() < GroupVersion::V6 {

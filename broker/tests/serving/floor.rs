@@ -552,6 +552,35 @@ async fn a_pop_retry_moves_forward_on_a_full_disk_and_keeps_its_time_its_count_a
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pop_retry_of_a_light_queue_outlives_expiry_and_is_a_dead_letter_on_a_full_disk() {
+    let light = [("enableLmq", "true"), ("enableMultiDispatch", "true")];
+    for group in ["G", "%LMQ%G"] {
+        let world = world_with_disk_of(64);
+        let broker = world.start(&[&KEYS[..], &LIMITS[1..], &light].concat()).await;
+        let (client, store) = (world.client(), Arc::clone(&broker.parts().store));
+        let ask = Ask { topic: "%LMQ%a", group, ..ANY };
+        client.send("TopicA", 0, "failed", "INNER_MULTI_DISPATCH\u{1}%LMQ%a\u{2}").await;
+        hide(&client, &pop(&world, &client, ask).await[0], RETRY / 60).await;
+        fill(&client, &store, 3).await;
+        pass(10).await;
+        let again = pop(&world, &client, ask).await;
+        assert_eq!(bodies(&again), [("failed", 1)]);
+        hide(&client, &again[0], RETRY).await;
+        let without_dead_letters = Ask { group: "%LMQ%device@1", ..ask };
+        hide(&client, &pop(&world, &client, without_dead_letters).await[0], RETRY).await;
+        let dead_letters = topic::dlq_topic(group);
+        while store.max_offset(&dead_letters, 0) == 0 {
+            assert_eq!(store.commit_log_min(), 0, "{group}");
+            client.send("Other", 0, &"x".repeat(SEGMENT as usize / 10), "").await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(all(&client, &dead_letters).await, ["failed"]);
+        fill_until_deleted(&client, &store).await;
+        stop(broker).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pop_retry_on_full_disks_reaches_the_next_leader_or_else_the_dead_letter_queue() {
     async fn pop_at(trio: &Trio, client: &Client, ask: Ask<'_>) -> Vec<Popped> {
         popped(&client.ask(RequestCode::PopMessage, &request(trio.now_ms(), ask)).await, ask)

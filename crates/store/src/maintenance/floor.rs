@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use disk::{Bug, Segments, planted};
+use protocol::light::is_light;
 
 use super::retention::{RetentionConfig, RetentionDecision, RetentionView, decide};
 use crate::consume_queue::ConsumeQueue;
@@ -56,12 +57,28 @@ impl QueuePositions for StoreState {
     fn needed_from(&self, topic: &str, queue_id: u32, queue_offset: u64) -> u64 {
         let is_tiered = self.hooks.remote.as_ref().is_some_and(|remote| remote.keep_from() != u64::MAX);
         // Tiered storage takes the messages of consumers, and not the broker's own queues.
-        let queue = self.queues.find(topic, queue_id).filter(|queue| !(is_tiered && queue.has_consumers()));
-        queue.map_or(u64::MAX, |queue| first_position(&self.segments, &queue, queue_offset).unwrap_or(0))
+        let position = match self.queues.find(topic, queue_id) {
+            Some(queue) if !(is_tiered && queue.has_consumers()) => {
+                first_position(&self.segments, &queue, queue_offset)
+            }
+            None if !is_tiered && is_light(topic) => self.light_units(topic, queue_offset, 1).map(|found| {
+                found.and_then(|(_, units)| Some(units.first()?.unit.physical_offset)).unwrap_or(u64::MAX)
+            }),
+            Some(_) | None => Ok(u64::MAX),
+        };
+        position.unwrap_or(0)
     }
 
     fn offsets(&self, topic: &str, queue_id: u32) -> Range<u64> {
-        self.queues.find(topic, queue_id).map_or(0..0, |queue| queue.min_offset()..queue.max_offset())
+        match self.queues.find(topic, queue_id) {
+            Some(queue) => queue.min_offset()..queue.max_offset(),
+            None if is_light(topic)
+                && let Some(queue) = self.light.get(topic) =>
+            {
+                self.light_min(topic, &queue).unwrap_or(queue.first)..queue.end
+            }
+            None => 0..0,
+        }
     }
 
     fn message(&self, topic: &str, queue_id: u32, queue_offset: u64) -> Result<Option<Bytes>, StoreError> {
