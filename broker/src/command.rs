@@ -248,6 +248,14 @@ fn start_options(arguments: &Arguments, file: Option<&PathBuf>, config: &Config)
         let setting = |(key, _): &(String, String)| Some(("--set", format!("{key}={}", shown.get(key)?)));
         options.extend(arguments.options.settings.iter().filter_map(setting));
     }
+    // The operator's shell has another working directory, and another home.
+    let (root, log) = (config.root_dir(), config.commit_log_dir());
+    if root.is_relative() || root == Config::default().root_dir() {
+        options.push(("--set", format!("storePathRootDir={}", absolute(&root))));
+    }
+    if log.is_relative() {
+        options.push(("--set", format!("storePathCommitLog={}", absolute(&log))));
+    }
     let name_servers = &config.broker.namesrv_addr;
     options.extend((!name_servers.is_empty()).then(|| ("-n", name_servers.clone())));
     Some(options.into_iter().flat_map(|(name, value)| [name.to_owned(), value]).collect())
@@ -277,4 +285,29 @@ fn load(
         }
     }
     Ok(Config::parse(&properties)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn loaded(options: impl IntoIterator<Item = String>) -> Config {
+        let arguments = Arguments::parse_from(std::iter::once("mqbroker".to_owned()).chain(options));
+        load_all(&arguments).unwrap().0.remove(0).config
+    }
+
+    #[test]
+    fn the_options_for_an_operator_name_a_relative_store_from_any_directory() {
+        let settings = [
+            "enableDLegerCommitLog=true",
+            "dLegerGroup=a",
+            "dLegerPeers=n0-127.0.0.1:40911",
+            "dLegerSelfId=n0",
+            "storePathRootDir=store/n0",
+            "storePathCommitLog=log/n0",
+        ];
+        let again = loaded(loaded(settings.map(|setting| format!("--set={setting}"))).start_options.unwrap());
+        let here = std::env::current_dir().unwrap();
+        assert_eq!([again.root_dir(), again.commit_log_dir()], [here.join("store/n0"), here.join("log/n0")]);
+    }
 }

@@ -4,6 +4,12 @@ use std::fmt;
 
 use super::facts::ReplicaFacts;
 
+/// `mqbroker` as deploy/systemd/mqbroker.service runs it. The file is optional there.
+const AS_SERVICE: &str = "{ [ ! -e /etc/default/mqbroker ] || . /etc/default/mqbroker; } && runuser -u trireme -- mqbroker \
+     ${MQBROKER_OPTIONS:--c /etc/trireme/broker.conf --defaultNamesrvAddr 127.0.0.1:9876}";
+/// What a replica reports instead of a secret in its options.
+const MASK: &str = "******";
+
 /// Why a group, or one replica, does not serve, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnosis {
@@ -148,7 +154,7 @@ impl ReplicaFacts {
     /// The step that makes this store the beginning of a new group.
     pub(super) fn take_over(&self) -> Step {
         let program = match &self.options {
-            None => ". /etc/default/mqbroker && runuser -u trireme -- mqbroker $MQBROKER_OPTIONS".to_owned(),
+            None => AS_SERVICE.to_owned(),
             Some(options) => {
                 options.iter().fold("mqbroker".to_owned(), |line, word| line + " " + &quoted(word))
             }
@@ -160,16 +166,20 @@ impl ReplicaFacts {
             (true, true) => " --salvage --force",
         };
         let line = format!("{program} --beginNewGroup --brokerName {}{more}", quoted(&self.broker));
-        self.while_stopped("begin a new group from its store", Some(line))
+        let secrets = if line.contains(MASK) {
+            format!(" (write its secrets in place of {MASK})")
+        } else {
+            String::new()
+        };
+        self.while_stopped(&format!("begin a new group from its store{secrets}"), Some(line))
     }
 
     /// The step after which this replica copies the log of its group.
     pub(super) fn move_store_away(&self) -> Step {
-        let suffix = self.last.map_or(0, |last| last.index);
-        let moved =
-            |path: &String| format!("mv {} {}", quoted(path), quoted(&format!("{path}.old-{suffix}")));
+        // The directory stays: it may be a mount point or a link, and the broker may be unable to create it.
+        let moved = |path: &String| format!(r#"mv {0}/* "$(mktemp -d {0}.old-XXXXXX)""#, quoted(path));
         let line = self.directories.iter().map(moved).reduce(|first, next| format!("{first} && {next}"));
-        self.while_stopped("move its store away", line)
+        self.while_stopped("move its store away to a disk with room for it", line)
     }
 }
 
