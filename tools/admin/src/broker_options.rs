@@ -2,12 +2,14 @@
 //!
 //! Always true: a value that has the needed form already asks no name server.
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, bail, ensure};
 use daemon::suggestion;
 use protocol::body::BrokerData;
+use raft_rules::{GroupView, diagnose};
 
+use crate::doctor::words::one_line;
 use crate::options::{Given, Kind, Opt};
-use crate::session::{MASTER_ID, Session, address_in};
+use crate::session::{MASTER_ID, Session, address_in, lost_request, waiting_in};
 use crate::warn;
 
 /// The options with each broker in the form that its [`Kind`] asks for.
@@ -32,10 +34,20 @@ pub(crate) fn is_address(text: &str) -> bool {
 /// The registered processes of a broker name.
 pub(crate) async fn find(session: &Session, name: &str) -> anyhow::Result<BrokerData> {
     let mut all = session.cluster_info().await?.broker_addr_table;
-    all.remove(name).ok_or_else(|| {
-        let hint = suggestion::hint(name, all.keys().map(String::as_str));
-        anyhow!("{name} is not registered at the name server: start it, or see mqadmin clusterList{hint}")
-    })
+    if let Some(broker) = all.remove(name) {
+        return Ok(broker);
+    }
+    let views = Vec::from_iter(waiting(session).await.into_iter().filter(|view| view.own.broker == name));
+    if let Some(diagnosis) = GroupView::joined(&views).as_ref().and_then(diagnose) {
+        bail!("{name} is not registered at the name server: {}", one_line(&diagnosis.to_string()));
+    }
+    let hint = suggestion::hint(name, all.keys().map(String::as_str));
+    bail!("{name} is not registered at the name server: start it, or see mqadmin clusterList{hint}")
+}
+
+/// The views of the replicas that wait. They may be in no route.
+pub(crate) async fn waiting(session: &Session) -> Vec<GroupView> {
+    session.ask_name_server(lost_request()).await.map(|response| waiting_in(&response)).unwrap_or_default()
 }
 
 fn address(broker: &BrokerData, kind: Kind) -> anyhow::Result<String> {

@@ -81,7 +81,9 @@ impl<'a> Group<'a> {
         let peers = &informed.unwrap_or(&view.own).peers;
         let members = Vec::from_iter(peers.iter().filter(|peer| peer.is_member || informed.is_none()));
         let voters = members.iter().filter(|peer| peer.is_voter || informed.is_none());
-        let runs = |peer: &&Peer| view.all().any(|one| one.node == peer.node);
+        // A tool also sees the peers that refuse to found the group.
+        let refuses = |peer: &Peer| informed.is_none() && matches!(peer.contact, Contact::Differs(_));
+        let runs = |peer: &&Peer| !refuses(peer) && view.all().any(|one| one.node == peer.node);
         let (running, absent): (Vec<&Peer>, Vec<&Peer>) = members.iter().copied().partition(runs);
         let emptied =
             running.iter().map(|peer| peer.node).filter(|node| holders.iter().all(|one| one.node != *node));
@@ -109,7 +111,11 @@ impl<'a> Group<'a> {
         let Some((server, objection)) = self.view.all().find_map(|one| one.objection.as_ref()) else {
             let why = format!("the group is not founded yet: {}", self.absence());
             let waits = Diagnosis::new(Cause::Unfounded, why, self.start_absent());
-            return Some(if self.absent.is_empty() { self.electing() } else { waits });
+            return Some(if self.absent.is_empty() {
+                self.cut_off().unwrap_or_else(|| self.electing())
+            } else {
+                waits
+            });
         };
         let why = clauses([format!("name server {server} {objection}"), self.absence()]);
         let waits = Diagnosis::new(Cause::Unfounded, why, self.bring_back());
@@ -146,11 +152,12 @@ impl<'a> Group<'a> {
             one.peer(other.node)
                 .is_some_and(|peer| matches!(peer.contact, Contact::Silent | Contact::Differs(_)))
         };
-        let reached = |one: &ReplicaFacts| self.holders.iter().filter(|other| !misses(one, other)).count();
-        let needed = self.majority().min(self.holders.len());
-        let why =
-            format!("{} run, and do not reach each other", names(self.holders.iter().map(|one| one.node)));
-        let is_cut = self.holders.iter().all(|one| reached(one) < needed);
+        let running: Vec<&ReplicaFacts> =
+            if self.holders.is_empty() { self.view.all().collect() } else { self.holders.clone() };
+        let reached = |one: &ReplicaFacts| running.iter().filter(|other| !misses(one, other)).count();
+        let needed = self.majority().min(running.len());
+        let why = format!("{} run, and do not reach each other", names(running.iter().map(|one| one.node)));
+        let is_cut = running.iter().all(|one| reached(one) < needed);
         is_cut.then(|| Diagnosis::new(Cause::CutOff, why, Step::new(self.check_ports(), [])))
     }
 

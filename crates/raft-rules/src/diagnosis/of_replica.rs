@@ -48,7 +48,9 @@ pub(super) fn outside(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Opti
             own.move_store_away(),
         ),
         Place::Member if leader.is_some() && known.is_none() && own.activity == Activity::Waits => (
-            format!("{node} was removed from its group, and joins again only with an empty store"),
+            format!(
+                "{node} was removed from its group. If that was meant, stop it for good. It joins again only with an empty store"
+            ),
             own.move_store_away(),
         ),
         Place::Member | Place::Empty | Place::Retired | Place::Undisclosed => return None,

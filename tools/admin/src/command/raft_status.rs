@@ -7,13 +7,13 @@ use protocol::body::RaftStatusBody;
 use protocol::{RemotingCommand, RequestCode};
 use raft_rules::{GroupView, diagnose};
 
-use crate::broker_options::is_address;
+use crate::broker_options::waiting;
 use crate::call::{Call, Command};
 use crate::doctor::words::one_line;
 use crate::error::AdminError;
 use crate::options::Opt;
 use crate::output::Shown;
-use crate::session::{Session, lost_request, waiting_in};
+use crate::session::Session;
 
 pub(crate) const COMMAND: Command = Command {
     name: "raftStatus",
@@ -65,22 +65,16 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
 
 /// The addresses that the options name, with those of the replicas that wait and are in no route.
 async fn replicas(call: &Call<'_>) -> anyhow::Result<Vec<String>> {
-    let (listed, name) = (call.brokers().await, call.given.value("b"));
-    if name.is_some_and(is_address) {
+    let listed = call.brokers().await;
+    if call.given.has("b") {
         return listed;
     }
-    let is_meant = |view: &GroupView| {
-        name == Some(view.own.broker.as_str()) || call.given.value("c") == Some(view.own.cluster.as_str())
-    };
+    let is_meant = |view: &GroupView| call.given.value("c") == Some(view.own.cluster.as_str());
     let mut unlisted =
         Vec::from_iter(waiting(call.session).await.into_iter().filter(is_meant).map(|view| view.own.address));
     let listed = if unlisted.is_empty() { listed? } else { listed.unwrap_or_default() };
     unlisted.retain(|address| !listed.contains(address));
     Ok([listed, unlisted].concat())
-}
-
-async fn waiting(session: &Session) -> Vec<GroupView> {
-    session.ask_name_server(lost_request()).await.map(|response| waiting_in(&response)).unwrap_or_default()
 }
 
 async fn is_classic(session: &Session, address: &str) -> bool {

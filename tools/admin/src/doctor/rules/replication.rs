@@ -82,7 +82,9 @@ fn follower(
     };
     let for_ms = |ms: Option<i64>| ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
     let runs = broker.processes.iter().any(|process| process.address == peer.broker_address)
-        || exam.snapshot.waiting().any(|view| view.own.address == peer.broker_address);
+        || exam.snapshot.waiting().any(|view| {
+            view.own.broker == broker.name && Some(view.own.node) == config::number_of(&peer.node)
+        });
     let (down_ms, behind_ms) = (since(|known| &known.down_ms), since(|known| &known.behind_ms));
     let has_lasted = |ms: Option<i64>| ms.is_none_or(|ms| ms >= exam.patience_ms);
     let is_planned = is_in_planned_stop(exam, broker, address);
