@@ -8,6 +8,7 @@ use std::sync::Arc;
 use broker::{Broker, RecoveryOptions, Start, force_recovery};
 use client::{Message, Producer, ProducerConfig};
 use disk::{Disk, MemDisk, OpenHow};
+use raft_rules::{GroupView, Place, ReplicaFacts, diagnose};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
@@ -47,11 +48,18 @@ fn copy(from: &dyn Disk, to: &MemDisk, directory: &Path) {
 impl Site {
     fn new() -> Self {
         let cluster = Cluster::empty(1);
-        let mut starts = cluster.starts_of_group();
-        for (number, start) in starts.iter_mut().enumerate() {
-            start.config.start_options = Some(vec!["-c".to_owned(), number.to_string()]);
+        let mut site =
+            Self { cluster, starts: Vec::new(), running: BTreeMap::new(), acknowledged: Vec::new() };
+        site.add_machines();
+        site
+    }
+
+    /// Three empty replicas of broker-a that name only each other.
+    fn add_machines(&mut self) {
+        for mut start in self.cluster.starts_of_group() {
+            start.config.start_options = Some(vec!["-c".to_owned(), self.starts.len().to_string()]);
+            self.starts.push(start);
         }
-        Self { cluster, starts, running: BTreeMap::new(), acknowledged: Vec::new() }
     }
 
     /// Every replica has messages 0 to 2.
@@ -165,6 +173,14 @@ impl Site {
         .await
     }
 
+    async fn finding_of_any_rule(&self, words: &str) -> Value {
+        until(async || {
+            let report = self.cluster.doctor("").await;
+            report.findings.iter().find(|one| one.to_string().contains(words)).cloned().ok_or(report)
+        })
+        .await
+    }
+
     /// Runs the commands of a finding, those of its last resort too.
     async fn follow(&mut self, finding: &Value) {
         let commands = finding["commands"].as_array().unwrap();
@@ -180,7 +196,7 @@ impl Site {
             let stopped =
                 Vec::from_iter(self.running.keys().copied().filter(|one| stops_all || *one == number));
             self.stop(&stopped).await;
-            if line.starts_with("mv /store /store.old-") {
+            if line.starts_with("mv /store/* ") {
                 self.starts[number].disk = Arc::new(MemDisk::new());
             } else {
                 let flags = line.strip_prefix(&format!(
@@ -418,11 +434,132 @@ async fn damage_on_every_replica_is_given_up_whether_or_not_their_starts_find_it
         site.status_says(number, "--salvage").await;
     }
     // The group usually serves. A replica that has to apply the entry again does not start.
-    let finding = until(async || {
-        let report = site.cluster.doctor("").await;
-        report.findings.iter().find(|one| one.to_string().contains("--salvage")).cloned().ok_or(report)
-    })
-    .await;
+    let finding = site.finding_of_any_rule("--salvage").await;
     site.follow(&finding).await;
     assert_eq!(site.lost().await, [1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_that_do_not_reach_each_other_give_nothing_up() {
+    let mut site = Site::new();
+    let right = site.starts.clone();
+    // First as a new group, then with messages.
+    for _ in 0..2 {
+        for (own, start) in site.starts.iter_mut().enumerate() {
+            let mut peers = ALL.map(|number| format!("n{number}-127.0.0.1:{}", crate::ports::free_port()));
+            peers[own] = start.config.raft.peers.split(';').nth(own).unwrap().to_owned();
+            start.config.raft.peers = peers.join(";");
+        }
+        site.start(&ALL);
+        let finding = site.finding("no-quorum", &["3 of 3", "do not reach each other", "Raft ports"]).await;
+        assert!(!text(&finding, "advice").contains("Only if"), "{finding}");
+        site.stop(&ALL).await;
+        site.starts.clone_from(&right);
+        site.start(&ALL);
+        site.succeed(&format!("updateTopic -b {} -t orders -r 1 -w 1", site.address(0))).await;
+        site.send(1).await;
+        assert!(site.lost().await.is_empty());
+        site.stop(&ALL).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_group_names_the_setting_in_which_its_running_replicas_differ() {
+    let mut site = Site::new();
+    let right = site.starts.clone();
+    for number in [1, 2] {
+        site.starts[number].config.raft.group = format!("group-{number}");
+    }
+    site.start(&ALL);
+    site.finding("no-quorum", &["3 of 3", "give all replicas the same brokerName or dLegerGroup"]).await;
+    site.stop(&[1, 2]).await;
+    site.starts = right;
+    site.start(&[1, 2]);
+    site.succeed(&format!("updateTopic -b {} -t orders", site.address(0))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_replicas_get_a_known_name_and_the_former_group_gets_it_back() {
+    let mut site = Site::serving().await;
+    site.stop(&ALL).await;
+    site.add_machines();
+    site.start(&[3, 4]);
+    let finding =
+        site.finding("no-quorum", &["2 of 3", "the right volume", "That loses all its messages"]).await;
+    site.follow(&finding).await;
+    site.succeed(&format!("updateTopic -b {} -t orders", site.address(3))).await;
+    assert_eq!(site.lost().await, [0, 1, 2]);
+
+    // Only a group that was refused beside the other one needs a command.
+    site.start(&ALL);
+    site.finding("registration-conflict", &["a second Raft group"]).await;
+    site.succeed(&format!("updateTopic -b {} -t registered-afterwards", site.address(3))).await;
+    site.succeed("topicRoute -t registered-afterwards").await;
+    site.stop(&[3, 4]).await;
+    let finding = site.finding_of_any_rule("this one is to have the name").await;
+    site.follow(&finding).await;
+    assert!(site.lost().await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_replica_joins_again() {
+    let mut site = Site::serving().await;
+    site.stop(&[2]).await;
+    site.succeed(&format!("removeReplica -b {} -i n2", site.address(0))).await;
+    site.start(&[2]);
+    let finding = site.finding("replica-needs-operator", &["n2 was removed"]).await;
+    site.follow(&finding).await;
+    site.succeed(&format!("waitForReplica -b {}", site.address(2))).await;
+    assert!(site.lost().await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_with_messages_of_its_own_joins_without_them() {
+    let mut site = Site::new();
+    let classic = Start { disk: Arc::clone(&site.starts[2].disk), ..site.cluster.start_of("broker-a", &[]) };
+    let classic = Broker::start(classic).await.unwrap();
+    site.succeed(&format!("updateTopic -b {} -t own", classic.local_addr())).await;
+    site.succeed("sendMessage -t own -p mine").await;
+    classic.stop().await.unwrap();
+    site.start(&[0, 1]);
+    site.succeed(&format!("updateTopic -b {} -t orders", site.address(0))).await;
+    site.start(&[2]);
+    let finding = site.finding("replica-needs-operator", &["messages of its own"]).await;
+    site.finding("replica-down", &["it runs"]).await;
+    site.follow(&finding).await;
+    site.succeed(&format!("waitForReplica -b {}", site.address(2))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_takes_over_when_the_voters_are_gone() {
+    let mut site = Site::serving().await;
+    site.stop(&[2]).await;
+    site.succeed(&format!("updateReplica -b {} -i n2 --standby true", site.address(0))).await;
+    site.start(&[2]);
+    site.send(3).await;
+    site.stop(&[0, 1]).await;
+    let finding = site.finding("no-quorum", &["start n0 and n1", "stop n2"]).await;
+    assert!(site.recover(&finding, &[]).await.is_empty());
+}
+
+#[test]
+fn a_store_is_moved_away_and_its_volume_stays_in_place() {
+    let machine = tempfile::tempdir().unwrap();
+    let [volume, store] = ["volume", "the store"].map(|name| machine.path().join(name));
+    std::fs::create_dir(&volume).unwrap();
+    std::os::unix::fs::symlink(&volume, &store).unwrap();
+    let own = ReplicaFacts {
+        place: Place::Retired,
+        options: Some(Vec::new()),
+        directories: vec![store.display().to_string()],
+        ..ReplicaFacts::default()
+    };
+    let line = diagnose(&GroupView { own, others: Vec::new() }).unwrap().step.commands.remove(0).line;
+    for moved in 1..=2 {
+        std::fs::write(volume.join("checkpoint"), "").unwrap();
+        assert!(std::process::Command::new("sh").args(["-c", &line]).status().unwrap().success(), "{line}");
+        assert_eq!(store.read_dir().unwrap().count(), 0);
+        let beside = machine.path().read_dir().unwrap().map(|entry| entry.unwrap().path());
+        assert_eq!(beside.filter(|path| path.join("checkpoint").exists()).count(), moved);
+    }
 }
