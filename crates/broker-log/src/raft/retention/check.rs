@@ -213,10 +213,18 @@ async fn collect(replica: &RaftReplica) -> Result<Reports, OperationError> {
         };
         Some((node, report?))
     };
-    let answers = join_all(members.iter().filter(|node| **node != replica.number).map(ask)).await;
-    let is_silent =
-        |node: &u64| *node != replica.number && !answers.iter().flatten().any(|(of, _)| of == node);
-    replica.absences.record(voters.iter().copied().filter(is_silent), replica.runtime.now());
+    let mut answers = join_all(members.iter().filter(|node| **node != replica.number).map(ask)).await;
+    let (log, mut present) = (replica.log_start.get()..replica.held().end, vec![replica.number]);
+    for (node, report) in answers.iter_mut().flatten() {
+        if replica.absences.stands_still(*node, report.held.end) && report.lags_despite_deletions(&log) {
+            report.count_as_silent();
+        } else {
+            present.push(*node);
+        }
+    }
+    replica
+        .absences
+        .record(voters.iter().copied().filter(|node| !present.contains(node)), replica.runtime.now());
     // Last, so that it has the settings of now although this process was paused meanwhile.
     let own = own_report(replica).await?;
     let (mut of_voters, mut of_learners) = (Vec::new(), Vec::new());

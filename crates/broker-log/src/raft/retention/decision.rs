@@ -29,7 +29,7 @@ pub(in crate::raft) struct Report {
     pub(super) is_short: bool,
     /// Whether its disk has no space for another segment.
     pub(super) is_full: bool,
-    /// The voters that do not answer it, and for how long. Release 0.4.0 does not say.
+    /// The voters that do not answer it or copy nothing, and for how long. Release 0.4.0 does not say.
     pub(super) absences: Option<BTreeMap<u64, Duration>>,
     /// Everything before this has expired, by its settings.
     pub(super) expired_before: u64,
@@ -50,6 +50,16 @@ impl Report {
             needed_before: first_position,
             ..Self::default()
         }
+    }
+
+    /// Whether it lacks the end of the group's log, and no deletion in that log would help it.
+    pub(super) fn lags_despite_deletions(&self, log: &Range<u64>) -> bool {
+        self.held.end < log.end && (!self.is_short || self.held.end <= log.start)
+    }
+
+    /// Takes away its say in early deletions: the space of a voter that copies nothing keeps no group running.
+    pub(super) fn count_as_silent(&mut self) {
+        (self.is_short, self.needed_before, self.absences) = (false, 0, None);
     }
 }
 
@@ -105,11 +115,15 @@ impl Reports {
     /// at first, and later belongs to no majority.
     fn need_of_majority(&self, need: impl Fn(&Report) -> u64) -> u64 {
         let mut needs: Vec<u64> = self.of_voters.iter().map(need).collect();
-        needs.resize(self.voters.saturating_sub(self.long_absent()).max(needs.len()), 0);
+        needs.resize(self.voters, 0);
         needs.sort_unstable();
         // Half of the voters, such as one of two, decide only when the group would stop otherwise.
         let satisfied = if self.is_any_full() { self.voters / 2 + 1 } else { self.voters.div_ceil(2) };
-        if self.are_of_majority() { needs[satisfied - 1] } else { 0 }
+        if self.are_of_majority() {
+            needs.get(self.long_absent() + satisfied - 1).copied().unwrap_or(0)
+        } else {
+            0
+        }
     }
 
     /// Whether too few voters have space, so that the group deletes early.
@@ -233,6 +247,19 @@ mod tests {
             (vec![missing(600, full)], 0),
         ] {
             assert_eq!(of_three(&reports).decided(false), decided, "{reports:?}");
+        }
+    }
+
+    #[test]
+    fn a_voter_that_answers_and_copies_nothing_counts_as_silent() {
+        assert!(HEALTHY.lags_despite_deletions(&(0..1_001)) && !HEALTHY.lags_despite_deletions(&(0..1_000)));
+        assert!(!short(900).lags_despite_deletions(&(0..2_000)), "a deletion lets it continue");
+        let mut stalled = Report { absences: Some([].into()), ..short(950) };
+        assert!(stalled.lags_despite_deletions(&(1_000..2_000)));
+        stalled.count_as_silent();
+        for (seconds, other, decided) in [(59, short(900), 0), (60, short(900), 900), (60, HEALTHY, 0)] {
+            let own = Report { absences: Some([(2, Duration::from_secs(seconds))].into()), ..HEALTHY };
+            assert_eq!(of_three(&[own, other, stalled.clone()]).decided(false), decided);
         }
     }
 
