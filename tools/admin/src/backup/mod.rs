@@ -58,13 +58,11 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let timeout = Duration::from_secs(given.number::<u32>("timeout")?.unwrap_or(60).into());
     let mut failures = Vec::new();
     let brokers = brokers(&call).await?;
-    let was_interrupted = brokers
-        .iter()
-        .any(|(name, _)| partial_of(directory, name).exists() && !directory.join(name).exists());
+    let is_repeated = begin(directory, &Vec::from_iter(brokers.iter().map(|(name, _)| name.as_str())));
     for (name, address) in brokers {
-        if was_interrupted && directory.join(&name).join("SHA256SUMS").exists() {
+        if is_repeated && let Some(began) = time_of(&directory.join(&name)) {
             crate::complain(&format!(
-                "keeping the backup of {name} that the interrupted command completed; it lacks later messages\n"
+                "keeping the backup of {name} that an earlier command completed; it lacks the messages since {began}\n"
             ));
             continue;
         }
@@ -109,15 +107,40 @@ fn partial_of(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!("{name}.partial"))
 }
 
+/// Returns whether an earlier command has left some of these names unfinished.
+///
+/// A new backup of several names first creates the unfinished directory of each, so it can be repeated wherever it ends. It does not
+/// do so beside an older backup, which the next command would then keep.
+fn begin(directory: &Path, names: &[&str]) -> bool {
+    let missing = Vec::from_iter(names.iter().filter(|name| !directory.join(name).exists()));
+    let is_repeated = missing.iter().any(|name| partial_of(directory, name).exists());
+    if names.len() > 1 && (is_repeated || missing.len() == names.len()) {
+        for name in missing.into_iter().filter(|name| !name.contains('/')) {
+            // The backup of that name reports the error.
+            drop(create_partial(&partial_of(directory, name)));
+        }
+    }
+    is_repeated
+}
+
+/// When a complete backup began.
+fn time_of(backup: &Path) -> Option<String> {
+    let description: serde_json::Value =
+        serde_json::from_slice(&fs::read(backup.join("backup.json")).ok()?).ok()?;
+    description["began"].as_str().filter(|_| backup.join("SHA256SUMS").exists()).map(str::to_owned)
+}
+
+fn create_partial(partial: &Path) -> std::io::Result<()> {
+    partial.parent().map_or(Ok(()), fs::create_dir_all)?;
+    // The tables hold passwords.
+    DirBuilder::new().recursive(true).mode(0o700).create(partial)
+}
+
 /// Creates the directory of an unfinished backup, or empties the one that an interrupted command has left. Returns its lock.
 fn take_partial(partial: &Path) -> anyhow::Result<File> {
     ensure!(!partial.is_symlink(), "it is a symbolic link: remove it");
-    partial.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let is_left = partial.exists();
-    if !is_left {
-        // The tables hold passwords.
-        DirBuilder::new().mode(0o700).create(partial)?;
-    }
+    create_partial(partial)?;
+    let is_left = fs::read_dir(partial)?.next().is_some();
     let lock = File::open(partial)?;
     match lock.try_lock() {
         Err(TryLockError::WouldBlock) => bail!("another backup is writing to it"),
@@ -141,12 +164,22 @@ fn take_partial(partial: &Path) -> anyhow::Result<File> {
 async fn back_up(source: &Source<'_>, directory: &Path) -> anyhow::Result<(String, Shown)> {
     let (target, partial) = (directory.join(&source.name), partial_of(directory, &source.name));
     ensure!(!target.exists(), "{} exists already: choose another directory", target.display());
+    let was_unfinished = partial.exists();
     let _lock = take_partial(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
-    let (bytes, description, damage) =
-        fill(source, &partial).await.inspect_err(|_| drop(fs::remove_dir_all(&partial)))?;
-    if !damage.is_empty() {
-        return Err(keep_damaged(&partial, &directory.join(format!("{}.damaged", source.name)), &damage));
+    let copied = match fill(source, &partial).await {
+        Ok((bytes, description, damage)) if damage.is_empty() => Ok((bytes, description)),
+        Ok((.., damage)) => {
+            Err(keep_damaged(&partial, &directory.join(format!("{}.damaged", source.name)), &damage))
+        }
+        Err(error) => {
+            drop(fs::remove_dir_all(&partial));
+            Err(error)
+        }
+    };
+    if copied.is_err() && was_unfinished {
+        drop(create_partial(&partial));
     }
+    let (bytes, description) = copied?;
     fs::rename(&partial, &target)?;
     File::open(directory)?.sync_all()?;
     let kind =

@@ -221,6 +221,48 @@ fn a_backup_of_a_cluster_fails_for_a_broker_name_that_is_down_and_copies_the_oth
     let backup = terminal.run("backup -c DefaultCluster -d partial", b"");
     assert!(backup.code == 1 && backup.errors.contains("no backup of b"), "{backup:?}");
     assert!(terminal.directory.path().join("partial/a/backup.json").exists());
+    assert_eq!(terminal.run("backup -d partial", b"").code, 1);
+    terminal.start_broker("b", &[]);
+    assert_completed_once(&terminal, "partial", "a");
+}
+
+/// A repeated backup of `a` and `b` keeps one of them, and says how old that is. The next one is refused.
+fn assert_completed_once(terminal: &Terminal, directory: &str, kept: &str) {
+    let (line, path) = (format!("backup -d {directory}"), terminal.directory.path().join(directory));
+    let description = std::fs::read(path.join(kept).join("backup.json")).unwrap();
+    let description: serde_json::Value = serde_json::from_slice(&description).unwrap();
+    let repeated = terminal.run(&line, b"");
+    assert!(
+        repeated.code == 0 && repeated.errors.contains(description["began"].as_str().unwrap()),
+        "{repeated:?}"
+    );
+    let again = terminal.run(&line, b"");
+    assert!(again.code == 1 && again.errors.matches("exists already").count() == 2, "{again:?}");
+    let names = ["a/SHA256SUMS", "b/SHA256SUMS", "a.partial", "b.partial"];
+    assert_eq!(names.map(|name| path.join(name).exists()), [true, true, false, false]);
+}
+
+#[test]
+fn a_backup_whose_first_copy_failed_is_repeated_and_an_older_one_is_not_kept_for_it() {
+    let terminal = Terminal::start(&["a", "b"], &[]);
+    terminal.create_topic("kept", 1);
+    for body in ["first", "transfer", "last"] {
+        terminal.succeed(&format!("sendMessage -t kept -b a -i 0 -p {body}"), b"");
+    }
+    terminal.succeed("backup -b b -d older", b"");
+    let path = terminal.directory.path().join("a/commitlog/00000000000000000000");
+    let (log, mut head) = (File::options().read(true).write(true).open(path).unwrap(), [0; 4096]);
+    log.read_exact_at(&mut head, 0).unwrap();
+    let at = head.windows(8).position(|bytes| bytes == b"transfer").unwrap() as u64;
+    log.write_all_at(b"T", at).unwrap();
+    for line in ["backup -d new", "backup -b a -d new", "backup -d older"] {
+        let failed = terminal.run(line, b"");
+        assert!(failed.code == 1 && failed.errors.contains("corrupt"), "{failed:?}");
+    }
+    log.write_all_at(b"t", at).unwrap();
+    assert_completed_once(&terminal, "new", "b");
+    let older = terminal.run("backup -d older", b"");
+    assert!(older.code == 1 && older.errors.contains("older/b exists already"), "{older:?}");
 }
 
 #[test]
