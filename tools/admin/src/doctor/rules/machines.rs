@@ -139,9 +139,26 @@ fn slowness(exam: &mut Exam<'_>, broker: &Broker, process: &Process, diagnostics
         }
     }
     for (reason, ago_ms) in others {
+        if reason == "refused" {
+            refused(exam, broker, process, *ago_ms);
+            continue;
+        }
         let summary = format!("gave up its leadership {} ago: {}", span(*ago_ms), reason.replace('_', " "));
         exam.add(Warning.once(reason != "stalls"), "machine-unhealthy", subject(broker, process), summary)
             .advice("see its log, and docs/operate/recovery.md, \"An unhealthy machine\".");
+    }
+}
+
+/// The machine of a refused leader is sound. The trouble is over once a leader with the same name servers serves.
+fn refused(exam: &mut Exam<'_>, broker: &Broker, process: &Process, ago_ms: i64) {
+    let is_over = broker
+        .leader()
+        .is_some_and(|leader| leader.settings.get("namesrvAddr") == process.settings.get("namesrvAddr"));
+    let summary = format!("gave up its leadership {} ago: a name server refused its group", span(ago_ms));
+    let finding =
+        exam.add(Warning.once(!is_over), "registration-conflict", subject(broker, process), summary);
+    if !is_over {
+        finding.advice("check its brokerName and namesrvAddr. Its log names that name server.");
     }
 }
 

@@ -338,12 +338,15 @@ fn registration(exam: &mut Exam<'_>, series: &Series<'_>) {
             return;
         }
         // Its leader tries again every two seconds.
-        let summary = "a second Raft group claims this name, and the name servers refuse it";
-        exam.add(Error.once(*ago_ms < exam.patience_ms / 4), "registration-conflict", subject, summary)
-            .evidence(reason)
-            .advice(
-                "keep its stores. While it is refused, mqadmin raftStatus on its leader says what to do.",
-            );
+        let is_refused = *ago_ms < exam.patience_ms / 4;
+        let summary = if is_refused {
+            "a second Raft group claims this name, and the name servers refuse it".to_owned()
+        } else {
+            format!("a second Raft group claimed this name, and was last refused {} ago", span(*ago_ms))
+        };
+        exam.add(Error.once(is_refused), "registration-conflict", subject, summary).evidence(reason).advice(
+            "keep its stores. While it is refused, mqadmin raftStatus on its leader says what to do.",
+        );
         return;
     }
     let severity = Error.once(series.is_repeated(exam));

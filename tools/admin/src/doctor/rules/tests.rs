@@ -249,6 +249,28 @@ fn a_client_with_a_second_connection_to_one_replica_is_no_duplicate() {
 }
 
 #[test]
+fn a_leader_that_a_name_server_refused_has_no_unhealthy_machine() {
+    let gave_up = |reason: &str, has_other_name_servers: bool| {
+        rules(|broker| {
+            let follower = &mut broker.processes[1];
+            follower
+                .diagnostics
+                .as_mut()
+                .unwrap()
+                .replication
+                .unhealthy_ago_ms
+                .insert(reason.to_owned(), 1_000);
+            if has_other_name_servers {
+                follower.settings.insert("namesrvAddr".to_owned(), "other:9876".to_owned());
+            }
+        })
+    };
+    assert_eq!(gave_up("full_disk", false), [(Warning, "machine-unhealthy")]);
+    assert_eq!(gave_up("refused", false), [(Note, "registration-conflict")]);
+    assert!(gave_up("refused", true).contains(&(Warning, "registration-conflict")));
+}
+
+#[test]
 fn a_replica_that_is_behind_diverged_or_older_is_named() {
     let behind = |ms| {
         rules(|broker| {
