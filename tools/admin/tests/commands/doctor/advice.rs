@@ -1,5 +1,7 @@
 //! For each state in which a Raft group waits: the doctor's commands are run, and the group serves with what was announced.
 
+mod one_replica;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
@@ -499,6 +501,9 @@ async fn empty_replicas_get_a_known_name_and_the_former_group_gets_it_back() {
     let finding = site.finding_of_any_rule("this one is to have the name").await;
     site.follow(&finding).await;
     assert!(site.lost().await.is_empty());
+    // So patient a doctor remembers the refusals.
+    site.cluster.patience = 20;
+    assert_eq!(site.finding("registration-conflict", &["was last refused"]).await["severity"], "note");
 }
 
 #[tokio::test(flavor = "multi_thread")]
