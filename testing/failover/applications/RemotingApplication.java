@@ -49,7 +49,14 @@ public class RemotingApplication extends Application implements TransactionListe
             consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) ->
                 handle(messages) ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS : ConsumeConcurrentlyStatus.RECONSUME_LATER);
         }
-        consumer.start();
+        try {
+            consumer.start();
+        } catch (IllegalStateException timeout) {
+            // On a busy machine, loading the classes takes longer than a request may. They are loaded now.
+            timeout.printStackTrace();
+            consumer.shutdown();
+            return consume(group, topics);
+        }
         return consumer::shutdown;
     }
 
