@@ -24,6 +24,8 @@ from .waiting import need, wait
 
 FREEZE_SECONDS = 20
 BOOT_SECONDS = 10
+# The doctor warns for ten minutes of a leader that has handed over because its disk was the first to fill.
+VERDICT_SECONDS = 630
 SERVES_ITS_CERTIFICATE = "openssl s_client -connect $HOSTNAME:10911 < /dev/null | openssl x509 | cmp - /root/server.pem"
 
 
@@ -158,7 +160,7 @@ def add_space(week: Week) -> None:
     for machine in week.site.servers:
         run("mount", "-o", "remount,size=64g", disk_of(machine))
     week.applications.resume_transaction_checks()
-    wait(lambda: not week.site.findings())
+    wait(lambda: not week.site.findings(), VERDICT_SECONDS, interval=5)
 
 
 def procedure(page: str, heading: str) -> Callable[[Week], None]:

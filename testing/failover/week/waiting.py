@@ -1,4 +1,4 @@
-"""Waits for a condition, with one limit for all."""
+"""Waits for a condition."""
 
 import time
 from collections.abc import Callable
@@ -11,12 +11,12 @@ class Stuck(Exception):
     """The week cannot continue."""
 
 
-def wait(is_done: Callable[[], object]) -> bool:
-    deadline = time.monotonic() + WAIT_SECONDS
+def wait(is_done: Callable[[], object], seconds: float = WAIT_SECONDS, interval: float = 0.5) -> bool:
+    deadline = time.monotonic() + seconds
     while not is_done():
         if time.monotonic() > deadline:
             return False
-        time.sleep(0.5)
+        time.sleep(interval)
     return True
 
 
