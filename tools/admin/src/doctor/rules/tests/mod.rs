@@ -1,5 +1,7 @@
 //! The rules, over snapshots of troubles that are hard to plant.
 
+mod tiered_storage;
+
 use diagnostics::{
     Departed, Diagnostics, Messages, QueueLag, Refusal, RefusalKind, Throughput, Tiered, TopicUse,
 };
@@ -362,93 +364,6 @@ fn a_lite_topic_needs_group_version_3() {
     };
     assert_eq!(at_version(2), [(Error, "lite-unavailable")]);
     assert_eq!(at_version(3), []);
-}
-
-/// Gives the leader an object store with three objects.
-fn tiered(broker: &mut Broker) -> &mut Tiered {
-    status(broker, 0).group_version = 4;
-    broker.processes[0].settings.insert("tieredStoreFileReservedTime".to_owned(), "720".to_owned());
-    let healthy = Tiered { location: "s3://mq/a".to_owned(), objects: 3, ..Tiered::default() };
-    diagnostics(broker).tiered.get_or_insert(healthy)
-}
-
-#[test]
-fn uploads_that_fail_or_wait_are_a_warning_once_that_lasts_and_an_error_with_a_full_disk() {
-    let with = |segments: u64, behind_ms, error: Option<&str>, is_full| {
-        rules(|broker| {
-            diagnostics(broker).disk.is_full = is_full;
-            let tiered = tiered(broker);
-            (tiered.behind_bytes, tiered.behind_ms) = (segments << 30, behind_ms);
-            tiered.upload_error = error.map(str::to_owned);
-        })
-    };
-    assert_eq!(with(1, 60_000, None, false), []);
-    assert_eq!(with(4, 60_000, None, false), [(Note, "tiered-uploads-behind")]);
-    assert_eq!(with(1, 600_000, None, false), [(Warning, "tiered-uploads-behind")]);
-    assert_eq!(with(1, 1_000, Some("503"), false), [(Note, "tiered-uploads-fail")]);
-    assert_eq!(with(1, 20_000, Some("503"), false), [(Warning, "tiered-uploads-fail")]);
-    assert_eq!(with(0, 0, Some("403"), false), [(Warning, "tiered-uploads-fail")]);
-    assert_eq!(with(1, 1_000, Some("503"), true), [(Error, "tiered-uploads-fail"), (Error, "disk-full")]);
-    let upgraded = findings(|broker| {
-        tiered(broker).behind_bytes = 1 << 30;
-        status(broker, 0).group_version = 3;
-    });
-    assert_eq!(upgraded[0].commands, ["# mqadmin finalizeUpgrade -b n0:1"]);
-}
-
-#[test]
-fn objects_that_a_broker_does_not_read_are_reported() {
-    let failing = rules(|broker| tiered(broker).read_error = Some("404".to_owned()));
-    assert_eq!(failing, [(Error, "tiered-reads-fail")]);
-    assert_eq!(rules(|broker| tiered(broker).is_disabled = true), [(Warning, "tiered-disabled")]);
-    assert_eq!(rules(|broker| tiered(broker).reads_only = true), [(Warning, "tiered-reads-only")]);
-    let lacking = findings(|broker| {
-        let without = Tiered { location: String::new(), ..tiered(broker).clone() };
-        broker.processes[2].diagnostics.as_mut().unwrap().tiered = Some(without);
-    });
-    assert_eq!(
-        (lacking[0].severity, lacking[0].rule, &*lacking[0].subject),
-        (Error, "tiered-unconfigured", "broker a, replica n2 (n2:1)")
-    );
-}
-
-#[test]
-fn with_tiered_storage_the_longer_retention_overtakes_a_group() {
-    let retention = |change: fn(&mut Broker)| {
-        let found = findings(|broker| {
-            lag(broker, waiting(70 * 3_600_000, 0), (600, 0));
-            tiered(broker);
-            change(broker);
-        });
-        let slow = found.into_iter().find(|finding| finding.rule == "slow-consumers").unwrap();
-        let text = slow.evidence[0].strip_prefix("retention overtakes it in ")?;
-        Some(text.split_once(':')?.0.to_owned())
-    };
-    fn reserve(broker: &mut Broker, hours: &str) {
-        let topic = broker.tables.as_mut().unwrap().topics.get_mut("orders").unwrap();
-        topic.attributes.insert("reserve.time".to_owned(), hours.to_owned());
-    }
-    assert_eq!(retention(|_| {}).as_deref(), Some("27 days"));
-    assert_eq!(retention(|broker| reserve(broker, "80")).as_deref(), Some("10 h"));
-    assert_eq!(retention(|broker| reserve(broker, "1")).as_deref(), Some("2 h"));
-    assert_eq!(retention(|broker| tiered(broker).is_disabled = true).as_deref(), Some("2 h"));
-    let keep_all = |broker: &mut Broker| {
-        broker.processes[0].settings.insert("tieredStoreDeleteFileEnable".to_owned(), "false".to_owned());
-    };
-    assert_eq!(retention(keep_all), None);
-}
-
-#[test]
-fn a_disk_that_uploaded_segments_leave_early_is_only_a_warning() {
-    let fill = |broker: &mut Broker| {
-        broker.processes[0].runtime.insert("commitLogDiskRatio".to_owned(), "0.87".to_owned());
-    };
-    assert_eq!(rules(fill), [(Error, "disk-filling")]);
-    let with_objects = rules(|broker| {
-        fill(broker);
-        tiered(broker);
-    });
-    assert_eq!(with_objects, [(Warning, "disk-filling")]);
 }
 
 /// Adds the standby n3, which no name server lists. It responds if it has a lag.
