@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::{Command, ExitCode};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use protocol::header::{PullMessageRequestHeader, PullMessageResponseHeader};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
@@ -46,22 +46,21 @@ fn back_up_and_restore(kind: &str, settings: &[(&str, &str)]) {
     let mut terminal = Terminal::start(&["a"], settings);
     ["expired", "load", "kept"].iter().for_each(|topic| terminal.create_topic(topic, 1));
     terminal.succeed("produce -t expired", numbers(0..7).as_bytes());
-    let (rounds, is_done) = (AtomicU32::new(0), AtomicBool::new(false));
+    let rounds = AtomicU32::new(0);
     let acknowledged = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(Relaxed) {
-                terminal
-                    .succeed("produce -t load", format!("{}\n", "x".repeat(50_000)).repeat(80).as_bytes());
-                terminal.succeed("deleteExpiredCommitLog", b"");
-                rounds.fetch_add(1, Relaxed);
-            }
+        let backup = scope.spawn(|| {
+            eventually("segments expire", || rounds.load(Relaxed) >= 6);
+            let acknowledged = queue_end(&terminal, "load");
+            let busy = terminal.run("backup -c DefaultCluster -d busy", b"");
+            assert!(busy.code == 0 && busy.out.contains(kind), "{busy:?}");
+            acknowledged
         });
-        eventually("segments expire", || rounds.load(Relaxed) >= 6);
-        let acknowledged = queue_end(&terminal, "load");
-        let busy = terminal.run("backup -c DefaultCluster -d busy", b"");
-        is_done.store(true, Relaxed);
-        assert!(busy.code == 0 && busy.out.contains(kind), "{busy:?}");
-        acknowledged
+        while !backup.is_finished() {
+            terminal.succeed("produce -t load", format!("{}\n", "x".repeat(50_000)).repeat(80).as_bytes());
+            terminal.succeed("deleteExpiredCommitLog", b"");
+            rounds.fetch_add(1, Relaxed);
+        }
+        backup.join().unwrap()
     });
     terminal.succeed("produce -t kept", numbers(0..100).as_bytes());
     terminal.succeed("backup -c DefaultCluster -d quiet", b"");
@@ -70,6 +69,8 @@ fn back_up_and_restore(kind: &str, settings: &[(&str, &str)]) {
     // Only the test deletes segments from here on.
     let settings = &[settings, &[("fileReservedTime", "72")][..]].concat();
     restore_by_hand(&mut terminal, "busy", settings);
+    // The backup can hold a deletion that was decided and not yet carried out. It must not happen during the read.
+    terminal.succeed("deleteExpiredCommitLog", b"");
     let offsets = terminal.succeed("tail -t load -e --json", b"");
     let offset = |line: &str| {
         serde_json::from_str::<serde_json::Value>(line).unwrap()["queueOffset"].as_i64().unwrap()
