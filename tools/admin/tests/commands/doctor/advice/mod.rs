@@ -175,10 +175,11 @@ impl Site {
         .await
     }
 
-    async fn finding_of_any_rule(&self, words: &str) -> Value {
+    async fn finding_of_any_rule(&self, words: &[&str]) -> Value {
         until(async || {
             let report = self.cluster.doctor("").await;
-            report.findings.iter().find(|one| one.to_string().contains(words)).cloned().ok_or(report)
+            let is_it = |one: &&Value| words.iter().all(|word| one.to_string().contains(word));
+            report.findings.iter().find(is_it).cloned().ok_or(report)
         })
         .await
     }
@@ -436,7 +437,7 @@ async fn damage_on_every_replica_is_given_up_whether_or_not_their_starts_find_it
         site.status_says(number, "--salvage").await;
     }
     // The group usually serves. A replica that has to apply the entry again does not start.
-    let finding = site.finding_of_any_rule("--salvage").await;
+    let finding = site.finding_of_any_rule(&["--salvage"]).await;
     site.follow(&finding).await;
     assert_eq!(site.lost().await, [1]);
 }
@@ -498,7 +499,7 @@ async fn empty_replicas_get_a_known_name_and_the_former_group_gets_it_back() {
     site.succeed(&format!("updateTopic -b {} -t registered-afterwards", site.address(3))).await;
     site.succeed("topicRoute -t registered-afterwards").await;
     site.stop(&[3, 4]).await;
-    let finding = site.finding_of_any_rule("this one is to have the name").await;
+    let finding = site.finding_of_any_rule(&["this one is to have the name"]).await;
     site.follow(&finding).await;
     assert!(site.lost().await.is_empty());
     // So patient a doctor remembers the refusals.

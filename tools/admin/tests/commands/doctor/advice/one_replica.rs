@@ -42,8 +42,7 @@ async fn damage_that_a_majority_shares_is_repaired_when_the_third_replica_starts
     site.damage(0, 1);
     site.damage(1, 1);
     site.start(&[0, 1]);
-    let finding = site.finding_of_any_rule("--salvage").await;
-    assert!(finding.to_string().contains("start n2"), "{finding}");
+    site.finding_of_any_rule(&["start n2", "--salvage"]).await;
     site.start(&[2]);
     assert_n2_is_back(site).await;
 }
