@@ -11,6 +11,7 @@ mod folders;
 mod imports;
 mod planted;
 mod promises;
+mod skipped_tests;
 mod sources;
 mod workspace;
 
@@ -35,6 +36,7 @@ fn check(root: &Path) -> anyhow::Result<()> {
     let mut faults = imports::faults(root)?;
     faults.extend(folders::faults(root)?);
     faults.extend(sources::faults(root)?);
+    faults.extend(skipped_tests::faults(root)?);
     faults.extend(planted::faults(root)?);
     if faults.is_empty() {
         return Ok(());
