@@ -1,7 +1,7 @@
 //! What only Linux tells about processes, and its abstract sockets.
 //!
 //! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
-#![allow(dead_code, unexpected_cfgs)]
+#![allow(dead_code)]
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub(crate) use linux::*;
