@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use daemon::Tasks;
 
-use crate::log::{GroupVersion, change};
+use crate::log::{GroupVersion, Leadership, change};
 use crate::parts::BrokerParts;
 use crate::shared_config::GroupZone;
 
 /// How often a replica looks for a change of its own zone, or of the group's.
 const PERIOD: Duration = Duration::from_secs(1);
+/// The first leader of a group serves only a moment after its election. For one period it checks this often whether it does.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
 
 /// Starts the task, on a replica.
 pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
@@ -25,7 +27,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
 
 async fn keep(parts: Arc<BrokerParts>) {
     let mut leadership = parts.log.leadership();
-    let mut registered = None;
+    let (mut registered, mut elected) = (None, parts.runtime.now());
     loop {
         if let Some(zone) = to_record(&parts)
             && let Err(error) = change(&*parts.log, &[zone.change()]).await
@@ -37,10 +39,14 @@ async fn keep(parts: Arc<BrokerParts>) {
             registered = zone;
             parts.registration.ask();
         }
+        let is_unrecorded = registered.is_none() && !parts.config.get().broker.zone.trim().is_empty();
+        let is_new_leader = matches!(*leadership.borrow(), Leadership::Leads { .. })
+            && parts.runtime.now() < elected + PERIOD;
         let grid = parts.runtime.grid();
         tokio::select! {
             biased;
-            Ok(()) = leadership.changed() => {}
+            Ok(()) = leadership.changed() => elected = parts.runtime.now(),
+            () = tokio::time::sleep(FIRST_PAUSE), if is_unrecorded && is_new_leader => {}
             () = grid.sleep(PERIOD) => {}
         }
     }

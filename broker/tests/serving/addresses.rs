@@ -255,6 +255,24 @@ async fn a_group_keeps_its_zone_through_a_failover_and_a_restart_of_the_name_ser
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_group_keeps_its_zone_through_a_failover_in_its_first_second() {
+    let mut trio = Trio::unstarted(&[("namesrvAddr", NAME_SERVER)]);
+    let (_names, zones) = (name_server(&trio, 0), ["az0", "az1", "az2"]);
+    for (number, zone) in zones.into_iter().enumerate() {
+        trio.set("rocketmq.zone", zone);
+        trio.start_again(number).await;
+    }
+    let first = trio.leader().await;
+    trio.client(first).send("T", 0, "creates the topic", "").await;
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    trio.stop_one(first).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let in_zone = stock_request().with_ext("__ZONE_MODE", "true").with_ext(ZONE_NAME, zones[first]);
+    assert!(!brokers(&trio, NAME_SERVER, in_zone).await.is_empty());
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_without_a_preferred_leader_moves_to_the_zone_of_a_transfer() {
     let (trio, _names) = start(&[GROUP, ("rocketmq.zone", "az1")]).await;
     until_route(&trio, NAME_SERVER, route_request("T"), &WITH_LEADER).await;
