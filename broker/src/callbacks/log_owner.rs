@@ -12,7 +12,7 @@ use crate::consumer_offset::OffsetTable;
 use crate::feature::Features;
 use crate::log::{LogOwner, OperationError, Recovery, StoreOrigin};
 use crate::request::{signed, unsigned};
-use crate::shared_config::SharedConfig;
+use crate::shared_config::{GroupZone, SharedConfig};
 use crate::state::{Change, Stamp};
 use crate::topic::{RegistrationBarrier, SystemTopicNames, TopicChange, TopicTable, system_topics};
 
@@ -97,6 +97,11 @@ impl LogOwner for BrokerOwner {
         let is_missing = |group: &str| self.groups.get(group).is_none();
         changes.extend(self.features.iter().flat_map(|feature| feature.remains_of_groups(&is_missing)));
         changes
+    }
+
+    fn first_settings(&self, node: String) -> Option<Change> {
+        let zone = GroupZone::of(&self.config.get(), node);
+        (!zone.name.is_empty() && self.shared_config.group_zone().is_none()).then(|| zone.change())
     }
 
     /// The one place that decides whether an epoch begins (docs/adr/0069-loss-epochs.md).

@@ -9,14 +9,12 @@ use std::time::Duration;
 
 use daemon::Tasks;
 
-use crate::log::{GroupVersion, Leadership, change};
+use crate::log::{GroupVersion, change};
 use crate::parts::BrokerParts;
 use crate::shared_config::GroupZone;
 
 /// How often a replica looks for a change of its own zone, or of the group's.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The first leader of a group serves only a moment after its election. For one period it checks this often whether it does.
-const FIRST_PAUSE: Duration = Duration::from_millis(1);
 
 /// Starts the task, on a replica.
 pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
@@ -27,7 +25,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
 
 async fn keep(parts: Arc<BrokerParts>) {
     let mut leadership = parts.log.leadership();
-    let (mut registered, mut elected) = (None, parts.runtime.now());
+    let mut registered = None;
     loop {
         if let Some(zone) = to_record(&parts)
             && let Err(error) = change(&*parts.log, &[zone.change()]).await
@@ -39,14 +37,10 @@ async fn keep(parts: Arc<BrokerParts>) {
             registered = zone;
             parts.registration.ask();
         }
-        let is_unrecorded = registered.is_none() && !parts.config.get().broker.zone.trim().is_empty();
-        let is_new_leader = matches!(*leadership.borrow(), Leadership::Leads { .. })
-            && parts.runtime.now() < elected + PERIOD;
         let grid = parts.runtime.grid();
         tokio::select! {
             biased;
-            Ok(()) = leadership.changed() => elected = parts.runtime.now(),
-            () = tokio::time::sleep(FIRST_PAUSE), if is_unrecorded && is_new_leader => {}
+            Ok(()) = leadership.changed() => {}
             () = grid.sleep(PERIOD) => {}
         }
     }
@@ -63,7 +57,7 @@ pub(super) fn to_announce(parts: &BrokerParts) -> Option<String> {
 fn to_record(parts: &BrokerParts) -> Option<GroupZone> {
     let may_record = parts.log.is_leader() && parts.log.group_version() >= GroupVersion::V2;
     let (replica, config) = (parts.log.replica().filter(|_| may_record)?, parts.config.get());
-    let own = GroupZone { name: config.broker.zone.trim().to_owned(), home: replica.node_name() };
+    let own = GroupZone::of(&config, replica.node_name());
     let Some(known) = parts.shared_config.group_zone() else {
         return (!own.name.is_empty()).then_some(own);
     };

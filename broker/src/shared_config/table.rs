@@ -28,6 +28,11 @@ pub(crate) struct GroupZone {
 }
 
 impl GroupZone {
+    /// The zone of the replica `home`, which has this configuration.
+    pub(crate) fn of(config: &Config, home: String) -> Self {
+        Self { name: config.broker.zone.trim().to_owned(), home }
+    }
+
     /// The change that records it.
     pub(crate) fn change(&self) -> Change {
         Change::new(TABLE, &BTreeMap::from([(ZONE, &self.name), (ZONE_HOME, &self.home)]))

@@ -264,7 +264,6 @@ async fn a_group_keeps_its_zone_through_a_failover_in_its_first_second() {
     }
     let first = trio.leader().await;
     trio.client(first).send("T", 0, "creates the topic", "").await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
     trio.stop_one(first).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     let in_zone = stock_request().with_ext("__ZONE_MODE", "true").with_ext(ZONE_NAME, zones[first]);

@@ -34,6 +34,11 @@ pub trait LogOwner: Send + Sync + 'static {
     /// requests; existing ones stay as they are.
     fn founding_changes(&self, stamp: Stamp) -> Vec<Change>;
 
+    /// What the leader `node` of a new group records before it serves, if the group's first version is 2 or later.
+    fn first_settings(&self, _node: String) -> Option<Change> {
+        None
+    }
+
     /// The changes that bring the tables into line with a log that may have lost its end. They are in force before the first request.
     /// Called at each start of a classic broker, and by the first leader of a group after a loss.
     fn reconcile(&self, store: &MessageStore, recovery: Recovery) -> Vec<Change>;

@@ -92,7 +92,13 @@ impl RaftReplica {
     /// peers count too.
     async fn choose_first_version(&self) -> Result<(), OperationError> {
         let (version, _) = self.lowest_version(self.peer_addresses()).await?;
-        Ok(self.set_version(version, Vec::new()).await?)
+        self.set_version(version, Vec::new()).await?;
+        if version >= GroupVersion::V2
+            && let Some(settings) = self.owner.first_settings(self.node_name())
+        {
+            let _the_owner_repeats_it = change(self, &[settings]).await;
+        }
+        Ok(())
     }
 
     /// Announces a version, in one entry with `more`.
