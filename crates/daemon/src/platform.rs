@@ -1,7 +1,6 @@
 //! What only Linux tells about processes, and its abstract sockets.
 //!
 //! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
-#![allow(dead_code)]
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub(crate) use linux::*;
@@ -9,8 +8,8 @@ pub(crate) use linux::*;
 pub(crate) use portable::*;
 
 #[cfg(target_os = "linux")]
+#[cfg_attr(portable, allow(dead_code))]
 pub(crate) mod linux {
-
     use std::io;
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::SocketAddr;
@@ -43,8 +42,8 @@ pub(crate) mod linux {
     }
 }
 
+#[cfg_attr(all(target_os = "linux", not(portable)), allow(dead_code))]
 mod portable {
-
     use std::io;
     use std::os::unix::net::SocketAddr;
     use std::process::Command;

@@ -1,7 +1,6 @@
 //! The calls to the file system that only Linux has.
 //!
 //! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
-#![allow(dead_code)]
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub(crate) use linux::*;
@@ -9,8 +8,8 @@ pub(crate) use linux::*;
 pub(crate) use portable::*;
 
 #[cfg(target_os = "linux")]
+#[cfg_attr(portable, allow(dead_code))]
 mod linux {
-
     use std::fs::File;
     use std::io;
     use std::num::NonZeroU64;
@@ -86,8 +85,8 @@ mod linux {
     }
 }
 
+#[cfg_attr(all(target_os = "linux", not(portable)), allow(dead_code))]
 mod portable {
-
     use std::fs::{self, File};
     use std::io;
     use std::ops::Range;

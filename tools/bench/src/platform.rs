@@ -1,7 +1,6 @@
 //! What only Linux has: the figures of processes in `/proc`, and a timer that is finer than a millisecond.
 //!
 //! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
-#![allow(dead_code)]
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub(crate) use linux::*;
@@ -9,6 +8,7 @@ pub(crate) use linux::*;
 pub(crate) use portable::*;
 
 #[cfg(target_os = "linux")]
+#[cfg_attr(portable, allow(dead_code))]
 mod linux {
     use std::io;
     use std::time::Duration;
@@ -81,6 +81,7 @@ mod linux {
     }
 }
 
+#[cfg_attr(all(target_os = "linux", not(portable)), allow(dead_code))]
 mod portable {
     use std::io;
     use std::process::Command;

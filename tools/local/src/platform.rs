@@ -1,7 +1,6 @@
 //! Ends a process with its parent, which only Linux does by itself.
 //!
 //! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
-#![allow(dead_code)]
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub(crate) use linux::*;
@@ -9,8 +8,8 @@ pub(crate) use linux::*;
 pub(crate) use portable::*;
 
 #[cfg(target_os = "linux")]
+#[cfg_attr(portable, allow(dead_code))]
 mod linux {
-
     use rustix::process::{Signal, set_parent_process_death_signal};
 
     pub(crate) fn end_with_parent() -> std::io::Result<()> {
@@ -18,8 +17,8 @@ mod linux {
     }
 }
 
+#[cfg_attr(all(target_os = "linux", not(portable)), allow(dead_code))]
 mod portable {
-
     use std::time::Duration;
 
     use rustix::process::{Signal, getpid, getppid, kill_process};
