@@ -68,8 +68,12 @@ impl Copies {
         queue: u32,
         offset: u64,
     ) -> Result<Option<Bytes>, StoreError> {
+        let find = || self.look(queues, topic, queue, |copies| copies.get(&offset).copied());
+        if let Some(copy) = find() {
+            return original_in(queues, copy);
+        }
         let unreadable = self.first_unreadable(queues);
-        match self.look(queues, topic, queue, |copies| copies.get(&offset).copied()) {
+        match find() {
             Some(copy) => original_in(queues, copy),
             None => unreadable.map_or(Ok(None), |(_, error)| Err(error)),
         }
@@ -126,14 +130,18 @@ fn original_in(queues: &dyn QueuePositions, copy: u64) -> Result<Option<Bytes>, 
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use bytes::BytesMut;
     use protocol::message::{MessageFields, encode_record, patch_place};
 
     use super::*;
 
     /// The copies of the messages 10 to 12 of `TopicA`.
+    #[derive(Default)]
     struct Log {
         damaged: Option<u64>,
+        reads: Cell<u32>,
     }
 
     fn record(topic: &str, offset: u64, body: &[u8]) -> Bytes {
@@ -153,6 +161,7 @@ mod tests {
         }
 
         fn message(&self, _: &str, _: u32, offset: u64) -> Result<Option<Bytes>, StoreError> {
+            self.reads.set(self.reads.get() + 1);
             if self.damaged == Some(offset) {
                 return Err(StoreError::RepairPending { position: offset });
             }
@@ -165,9 +174,18 @@ mod tests {
     }
 
     #[test]
+    fn a_known_copy_takes_one_read_although_another_is_unreadable() {
+        let (copies, log) = (Copies::default(), Log { damaged: Some(0), ..Log::default() });
+        assert!(copies.first_unreadable(&log).is_some());
+        log.reads.set(0);
+        assert_eq!(copies.read(&log, "TopicA", 0, 12).unwrap(), Some(record("TopicA", 12, b"x")));
+        assert_eq!(log.reads.get(), 1);
+    }
+
+    #[test]
     fn an_unreadable_copy_holds_up_no_other_and_its_message_is_kept_until_the_repair() {
         let (copies, damaged, repaired) =
-            (Copies::default(), Log { damaged: Some(0) }, Log { damaged: None });
+            (Copies::default(), Log { damaged: Some(0), ..Log::default() }, Log::default());
         let read = |log: &Log, offset| copies.read(log, "TopicA", 0, offset);
         assert_eq!(read(&damaged, 12).unwrap(), Some(record("TopicA", 12, b"x")));
         assert!(read(&damaged, 10).is_err());
