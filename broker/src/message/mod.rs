@@ -43,7 +43,7 @@ pub(crate) use pull_check::wanted_of_request;
 pub(crate) use queries::MessageQueries;
 pub(crate) use repeated_sends_feature::RepeatedSendsFeature;
 pub(crate) use send::Sender;
-pub(crate) use send_back::SendBack;
+pub(crate) use send_back::{SendBack, dead_letter_topic};
 pub(crate) use send_limiter::SendLimiter;
 pub(crate) use send_requests::SendRequests;
 pub(crate) use stored_message::{MessageWriter, destination_of};

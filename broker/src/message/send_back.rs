@@ -27,6 +27,10 @@ use crate::topic::{Topic, TopicWriter};
 const FIRST_RETRY_LEVEL: i32 = 3;
 /// Clients of this version or later may set the most attempts of a message.
 const MAX_RECONSUME_VERSION: i32 = 121;
+/// The dead letter queue of the groups that pop, and whose names allow none of their own.
+const SHARED_DEAD_LETTERS: &str = "%DLQ%CID_RMQ_SYS_SHARED";
+/// The property that names the group of a dead letter there.
+const ORIGIN_GROUP: &str = "ORIGIN_GROUP";
 
 /// What sending back needs.
 #[derive(Debug)]
@@ -99,11 +103,18 @@ impl SendBack {
             offset: signed(original.physical_offset),
             ..ConsumerSendMsgBackRequestHeader::default()
         };
-        let target = self.topics.get_or_create(target_topic(&header, group, true)?).await?;
+        let config = TopicConfig::new(dead_letter_topic(&header.group), 1, 1, perm::READ | perm::WRITE);
+        let target = self.topics.get_or_create(config).await?;
         Back { service: self, header: &header, original: &original, is_dead: true }
             .store(&target, admission)
             .await
     }
+}
+
+/// The topic that takes the dead letters of a group that pops.
+pub(crate) fn dead_letter_topic(group: &str) -> String {
+    let own = topic::dlq_topic(group);
+    if topic::validate(&own).is_ok() { own } else { SHARED_DEAD_LETTERS.to_owned() }
 }
 
 /// An error for a group whose name leaves no room for the topic's prefix: the consumer then keeps the message.
@@ -174,6 +185,9 @@ impl Back<'_> {
             None => original.offset_message_id().text(),
         };
         properties.set(names::ORIGIN_MESSAGE_ID, origin);
+        if target.name() == SHARED_DEAD_LETTERS {
+            properties.set(ORIGIN_GROUP, self.header.group.as_str());
+        }
         properties.set(names::WAIT, "false");
         properties.set(names::DELAY, level.unwrap_or(0).to_string());
         if level.is_some() {

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use progress::{Consumption, Delivery, Persisted, QueueName};
-use protocol::light::is_light;
-use protocol::topic::{self, POP_COPIES};
+use protocol::topic::POP_COPIES;
 use store::QueuePositions;
 
 use super::table::PopTable;
@@ -60,10 +59,6 @@ impl PopTable {
         let unreadable = self.copies.first_unreadable(queues).map(|(copy, _)| copy);
         let mut retries = Vec::new();
         for (name, OpenQueue { is_ordered, mut open, next }) in self.open_queues(now_ms) {
-            // These can neither move nor become dead letters, so they would stop the sends on a full disk.
-            if is_light(&name.topic) && topic::validate(&topic::dlq_topic(&name.group)).is_err() {
-                continue;
-            }
             let (min, name) = (queues.offsets(&name.topic, name.queue).start, Arc::new(name));
             let of_original = |offset| queues.needed_from(&name.topic, name.queue, offset);
             let of_copy = |copy| queues.needed_from(POP_COPIES, 0, copy);

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{TryStreamExt, stream};
 use progress::{Answer, DeliveryId, QueueName};
 use protocol::message::patch_place;
-use protocol::topic::{POP_COPIES, dlq_topic};
+use protocol::topic::POP_COPIES;
 use store::{Admission, MessageStore, StoreError};
 
 use super::answer_requests::answered;
@@ -22,6 +22,7 @@ use super::popper::{Popper, PopperParts};
 use super::queue::Pause;
 use crate::error::BrokerError;
 use crate::log::{GroupVersion, LogError, outcome_of};
+use crate::message::dead_letter_topic;
 use crate::request::signed_id;
 
 /// The most copies that are in flight.
@@ -100,7 +101,7 @@ impl PopFeature {
                 count = retries.len(),
                 "the disk is nearly full, and messages that wait for a retry cannot move out of the oldest segments: {reason}. \
                  Dead-lettering them; resend them from {}, and grow the disk",
-                dlq_topic(&name.group)
+                dead_letter_topic(&name.group)
             );
             for_each(retries, |retry| popper.dead_letter(retry)).await?;
         }

@@ -513,6 +513,15 @@ const LIMITS: [(&str, &str); 3] =
     [KEPT, ("diskSpaceCleanForciblyRatio", "85"), ("diskSpaceWarningLevelRatio", "90")];
 const RETRY: Duration = Duration::from_secs(600);
 
+/// Sends ordinary messages until this topic has a message. Retention must delete nothing before that.
+async fn fill_until_dead_letter(client: &Client, store: &MessageStore, topic: &str) {
+    while store.max_offset(topic, 0) == 0 {
+        assert_eq!(store.commit_log_min(), 0, "{topic}");
+        client.send("Other", 0, &"x".repeat(SEGMENT as usize / 10), "").await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 /// Sends ordinary messages until retention has deleted the first segment.
 async fn fill_until_deleted(client: &Client, store: &MessageStore) {
     while store.commit_log_min() == 0 {
@@ -554,7 +563,10 @@ async fn a_pop_retry_moves_forward_on_a_full_disk_and_keeps_its_time_its_count_a
 #[tokio::test(start_paused = true)]
 async fn a_pop_retry_of_a_light_queue_outlives_expiry_and_is_a_dead_letter_on_a_full_disk() {
     let light = [("enableLmq", "true"), ("enableMultiDispatch", "true")];
-    for group in ["G", "%LMQ%G"] {
+    let (shared, long) = ("%DLQ%CID_RMQ_SYS_SHARED", &*"g".repeat(255).leak());
+    for (group, dead_letters) in
+        [("G", "%DLQ%G"), ("%LMQ%G", "%DLQ%%LMQ%G"), ("%LMQ%device@1", shared), (long, shared)]
+    {
         let world = world_with_disk_of(64);
         let broker = world.start(&[&KEYS[..], &LIMITS[1..], &light].concat()).await;
         let (client, store) = (world.client(), Arc::clone(&broker.parts().store));
@@ -566,15 +578,10 @@ async fn a_pop_retry_of_a_light_queue_outlives_expiry_and_is_a_dead_letter_on_a_
         let again = pop(&world, &client, ask).await;
         assert_eq!(bodies(&again), [("failed", 1)]);
         hide(&client, &again[0], RETRY).await;
-        let without_dead_letters = Ask { group: "%LMQ%device@1", ..ask };
-        hide(&client, &pop(&world, &client, without_dead_letters).await[0], RETRY).await;
-        let dead_letters = topic::dlq_topic(group);
-        while store.max_offset(&dead_letters, 0) == 0 {
-            assert_eq!(store.commit_log_min(), 0, "{group}");
-            client.send("Other", 0, &"x".repeat(SEGMENT as usize / 10), "").await;
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        assert_eq!(all(&client, &dead_letters).await, ["failed"]);
+        fill_until_dead_letter(&client, &store, dead_letters).await;
+        let dead = client.pull("G", dead_letters, 0, 0).await;
+        assert_eq!(dead.bodies(), ["failed"]);
+        assert_eq!(dead.messages[0].property("ORIGIN_GROUP"), (dead_letters == shared).then_some(group));
         fill_until_deleted(&client, &store).await;
         stop(broker).await;
     }
