@@ -73,7 +73,8 @@ impl PopTable {
                 copy.is_none() && offset >= min
             });
             // A first delivery counts only when the group has left its segment: otherwise a slow group at the start of the log would
-            // hold all of its backlog, whatever `cleanFileForciblyEnable` says.
+            // hold all of its backlog, whatever `cleanFileForciblyEnable` says. An ordered group does not record that a first
+            // delivery has failed, and cannot leave it behind, so each one counts.
             let reached = queues.segment_start(of_original(next));
             let (left, ahead) =
                 open.split_at(open.partition_point(|(offset, _)| of_original(*offset) < reached));
@@ -88,7 +89,8 @@ impl PopTable {
                     position,
                 })
             };
-            let originals = left.iter().chain(ahead.iter().filter(|(_, last)| has_failed(last)));
+            let originals =
+                left.iter().chain(ahead.iter().filter(|(_, last)| is_ordered || has_failed(last)));
             retries.extend(originals.map_while(|open| retry(*open, None)).take(count_max));
             retries
                 .extend(moved.into_iter().map_while(|(copy, open)| retry(open, Some(copy))).take(count_max));

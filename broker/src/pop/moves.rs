@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{TryStreamExt, stream};
-use progress::{Answer, DeliveryId, QueueName};
+use progress::{Answer, Delivery, DeliveryId, QueueName};
 use protocol::message::patch_place;
 use protocol::topic::POP_COPIES;
 use store::{Admission, MessageStore, StoreError};
@@ -86,9 +86,7 @@ impl PopFeature {
                 moving.insert(retry.position, retry);
                 continue;
             };
-            if retry.position < needed
-                && (has_failed(&retry.last) || now_ms - retry.last.popped_ms >= PROCESSED_WITHIN_MS)
-            {
+            if retry.position < needed && may_dead_letter(&retry.last, &popper.parts.store, now_ms) {
                 dead.entry((Arc::clone(&retry.name), reason)).or_default().push(retry);
             }
         }
@@ -107,6 +105,11 @@ impl PopFeature {
         }
         Ok(())
     }
+}
+
+/// Whether a message that cannot move out of a needed segment becomes a dead letter now. No refused send waits for its consumer.
+pub(crate) fn may_dead_letter(last: &Delivery, store: &MessageStore, now_ms: i64) -> bool {
+    has_failed(last) || now_ms - last.popped_ms >= PROCESSED_WITHIN_MS || !store.admits(Admission::Send)
 }
 
 async fn for_each<F>(retries: Vec<Retry>, store: impl FnMut(Retry) -> F) -> Result<(), BrokerError>

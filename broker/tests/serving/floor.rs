@@ -588,6 +588,21 @@ async fn a_pop_retry_of_a_light_queue_outlives_expiry_and_is_a_dead_letter_on_a_
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_retry_of_an_ordered_group_is_kept_although_the_next_message_is_in_its_segment() {
+    let world = world_with_disk_of(64);
+    let broker = world.start(&[&KEYS[..], &LIMITS[1..]].concat()).await;
+    let (client, store) = (world.client(), Arc::clone(&broker.parts().store));
+    for body in ["failed", "next"] {
+        client.send("TopicA", 0, body, "").await;
+    }
+    hide(&client, &pop(&world, &client, Ask { order: Some(""), count: 1, ..ANY }).await[0], RETRY).await;
+    fill_until_dead_letter(&client, &store, "%DLQ%G").await;
+    assert_eq!(all(&client, "%DLQ%G").await, ["failed"]);
+    fill_until_deleted(&client, &store).await;
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pop_retry_on_full_disks_reaches_the_next_leader_or_else_the_dead_letter_queue() {
     async fn pop_at(trio: &Trio, client: &Client, ask: Ask<'_>) -> Vec<Popped> {
         popped(&client.ask(RequestCode::PopMessage, &request(trio.now_ms(), ask)).await, ask)
