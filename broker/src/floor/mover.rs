@@ -17,6 +17,7 @@ use super::plan::{Plan, Survey, plan};
 use crate::delay::DelayFeature;
 use crate::error::BrokerError;
 use crate::feature::Feature;
+use crate::lite::LiteFeature;
 use crate::message::MessageWriter;
 use crate::pop::PopFeature;
 use crate::timer::{TimerProgress, WaitingTimers};
@@ -38,6 +39,7 @@ pub(crate) struct MoverParts {
     pub(crate) timers: Arc<TimerProgress>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) pop: Arc<PopFeature>,
+    pub(crate) lite: Arc<LiteFeature>,
 }
 
 /// Lets retention see the features' waiting messages, and starts the mover.
@@ -116,7 +118,7 @@ impl Mover {
     }
 
     async fn clear(&mut self, held: HeldBack) -> Result<(), Stays> {
-        let MoverParts { writer, delays, timers, transactions, pop, .. } = &*self.parts;
+        let MoverParts { writer, delays, timers, transactions, pop, lite, .. } = &*self.parts;
         let store = &writer.store;
         let since = self.stuck_at.unwrap_or_else(|| store.commit_log_max());
         let delivered_at = writer.last_room.delivered_at.load(Relaxed);
@@ -137,7 +139,9 @@ impl Mover {
         timers.move_before(before);
         transactions.move_before(before).await?;
         if held.is_short {
-            pop.move_before(before, before.min(held.before), is_crowded).await?;
+            let needed = before.min(held.before);
+            pop.move_before(before, needed, is_crowded).await?;
+            lite.dead_letter_before(needed).await?;
         }
         let deadline = writer.runtime.now() + MOVED_WITHIN;
         while writer.log.is_leader() && writer.runtime.now() < deadline {
@@ -145,7 +149,7 @@ impl Mover {
             let is_over = move || {
                 let store = &parts.writer.store;
                 // A message that has failed meanwhile needs the next move.
-                store.waiting_from() >= before.min(parts.pop.waiting_from(store.queue_positions()))
+                store.waiting_from() >= before.min(parts.popped_from())
             };
             if writer.runtime.blocking(is_over).await {
                 break;
@@ -157,6 +161,12 @@ impl Mover {
 }
 
 impl MoverParts {
+    /// The position of the first message that waits for its redelivery to a POP or lite consumer.
+    fn popped_from(&self) -> u64 {
+        let queues = self.writer.store.queue_positions();
+        self.pop.waiting_from(queues).min(self.lite.waiting_from(queues))
+    }
+
     /// Which waiting messages move; `None` if they hold nothing back any more. Reads the disk.
     fn choose(
         &self,
@@ -174,7 +184,7 @@ impl MoverParts {
         let start = queues.segment_start(floor);
         // Popped messages wait for a day at most, which a disk with free space can afford.
         let moves_popped = held.is_short && !planted(Bug::PoppedNeverMoves);
-        let popped = if moves_popped { u64::MAX } else { self.pop.waiting_from(queues) };
+        let popped = if moves_popped { u64::MAX } else { self.popped_from() };
         let reach = queues.segment_start(held.reach.min(store.applied()).min(popped));
         if reach <= start {
             return Err(Stays::Popped);
@@ -199,6 +209,7 @@ impl MoverParts {
             self.transactions.each_before(until, &mut count)?;
             if with_popped {
                 self.pop.each_before(store, until, &mut count)?;
+                self.lite.each_before(store, until, &mut count);
             }
             Ok::<_, BrokerError>(plan(Survey {
                 waiting: &waiting,

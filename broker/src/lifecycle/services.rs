@@ -59,6 +59,7 @@ pub(crate) fn start(
             timers: Arc::clone(&parts.timers),
             transactions: Arc::clone(&parts.transactions),
             pop: Arc::clone(&parts.pop),
+            lite: Arc::clone(&parts.lite),
         },
     );
     let activities = [&parts.delay.activity, &parts.timers.activity, &parts.transaction_table.activity]

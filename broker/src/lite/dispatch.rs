@@ -76,6 +76,13 @@ pub(super) struct Now {
     pub(super) ms: i64,
 }
 
+/// Retention is about to delete the log before a position. The group gets no message from there meanwhile.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pause {
+    pub(super) before: u64,
+    pub(super) until: Instant,
+}
+
 /// The leader's view of one group.
 #[derive(Debug, Default)]
 pub(super) struct Dispatch {
@@ -86,6 +93,7 @@ pub(super) struct Dispatch {
     pub(super) claimed: HashSet<Arc<str>>,
     /// Sessions for which acknowledgements or changes of an invisible time are on their way to the log, with the number of these.
     pub(super) hiding: HashMap<Arc<str>, u32>,
+    pub(super) pause: Option<Pause>,
     /// The deliveries that were renewed: the time of each, and the end of its lease.
     leases: HashMap<Arc<str>, (i64, Instant)>,
     /// When sessions with a delivery are looked at again.

@@ -1,13 +1,14 @@
 //! Lite groups as a feature of the broker.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use protocol::light;
 use runtime::Runtime;
-use store::{LightArrival, LightQueue, MessageStore, SPACER};
+use store::{LightArrival, LightQueue, MessageStore, QueuePositions, SPACER};
 
 use super::change::Operation;
+use super::service::LiteService;
 use super::session::{Session, progress_at};
 use super::table::LiteTable;
 use crate::consumer_group::GroupTable;
@@ -20,11 +21,17 @@ pub(crate) struct LiteFeature {
     pub(crate) table: Arc<LiteTable>,
     /// Whether the broker closes its connections, so that no receive may wait.
     pub(super) is_closed: AtomicBool,
+    /// Set when the broker begins to serve.
+    pub(super) service: OnceLock<Weak<LiteService>>,
 }
 
 impl LiteFeature {
     pub(crate) fn new(groups: &Arc<GroupTable>, runtime: &Runtime) -> Self {
-        Self { table: Arc::new(LiteTable::new(groups, runtime)), is_closed: false.into() }
+        Self {
+            table: Arc::new(LiteTable::new(groups, runtime)),
+            is_closed: false.into(),
+            service: OnceLock::new(),
+        }
     }
 
     /// The changes that bring the groups back to what this store has, after it lost the end of its log. They have consumed all of that.
@@ -73,6 +80,10 @@ impl Feature for LiteFeature {
         if let Some((parent, name)) = light::lite_topic_of(arrival.queue) {
             self.table.arrived(parent, name);
         }
+    }
+
+    fn waiting_from(&self, queues: &dyn QueuePositions) -> u64 {
+        self.table.retries_before(queues, u64::MAX).next().map_or(u64::MAX, |retry| retry.position)
     }
 
     fn corrections(&self, store: &MessageStore, _end: &dyn Fn(&str, u32) -> i64) -> Vec<Change> {

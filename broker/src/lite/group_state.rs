@@ -211,6 +211,11 @@ impl GroupState {
         }
     }
 
+    /// The open deliveries, with the names of their sessions.
+    pub(super) fn deliveries(&self) -> impl Iterator<Item = (&Arc<str>, &Delivery)> {
+        self.held.iter().filter_map(|(_, name)| Some((name, self.session(name).delivery.as_deref()?)))
+    }
+
     /// The sessions whose messages a client holds; with an id, from that receive.
     pub(super) fn held_by<'a>(
         &'a self,

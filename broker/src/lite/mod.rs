@@ -10,6 +10,7 @@ mod dispatch;
 mod encoding;
 mod expiry;
 mod feature;
+mod floor;
 mod group_state;
 mod inspection;
 mod receive;

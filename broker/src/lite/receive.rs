@@ -37,7 +37,7 @@ use crate::request::{Caller, Reply, Request, download_for, read_in, success, uns
 pub(crate) const TAGS: &str = "exp";
 /// The bytes of messages after which a response takes no further one.
 const RESPONSE_BYTES: usize = 4 << 20;
-/// The pause before a session is read again whose messages could not be read, or stored as a dead letter.
+/// The pause before a session is read again whose messages could not be read or stored as a dead letter, or are being deleted.
 const RETRY_MS: i64 = 1_000;
 
 /// A receive that passed its checks.
@@ -339,6 +339,11 @@ impl LiteService {
         let bound = receive.bound();
         let (mut sessions, mut outgoing, mut fault) = (Vec::<Handed>::new(), Vec::new(), None);
         for (one, read) in claimed.iter().zip(self.read(receive, claimed).await?) {
+            let first = read.iter().flatten().find_map(|(_, messages)| messages.first());
+            if first.is_some_and(|first| self.table().is_paused(bound, first.position)) {
+                failed.push(Arc::clone(&one.name));
+                continue;
+            }
             match self.deliverable(receive, group, one, read).await {
                 Ok(messages) if messages.is_empty() => {}
                 Ok(messages) => {

@@ -74,6 +74,7 @@ impl LiteService {
     pub(crate) fn start(parts: LiteParts, tasks: &Tasks) -> Arc<Self> {
         let (proposals, waiting) = mpsc::channel(WAITING_MAX);
         let service = Arc::new(Self { parts, waiting: AtomicUsize::new(0), proposals });
+        service.parts.feature.service.get_or_init(|| Arc::downgrade(&service));
         tasks.until_stopped(
             "changes of lite groups",
             propose_together(Arc::clone(&service.parts.writer.log), waiting),

@@ -309,7 +309,7 @@ impl Found {
 }
 
 /// A copy of a message with the number of its earlier deliveries.
-pub(super) fn delivered_again(record: &[u8], count: u32) -> Bytes {
+pub(crate) fn delivered_again(record: &[u8], count: u32) -> Bytes {
     let mut copy = BytesMut::from(record);
     patch_reconsume_times(&mut copy, count);
     copy.freeze()

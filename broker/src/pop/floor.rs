@@ -36,6 +36,12 @@ struct OpenQueue {
     next: u64,
 }
 
+/// Whether retention still keeps a message for the delivery after this one.
+pub(crate) fn is_waiting(last: &Delivery, now_ms: i64) -> bool {
+    let until_ms = last.visible_ms.min(last.popped_ms.saturating_add(KEPT_MAX_MS));
+    now_ms < until_ms.saturating_add(FETCHED_WITHIN_MS)
+}
+
 /// Whether a consumer has returned the message, or has got it more than once.
 pub(super) fn has_failed(last: &Delivery) -> bool {
     last.is_back || last.count > 1
@@ -104,10 +110,8 @@ impl PopTable {
         let mut set =
             |name: &QueueName, is_ordered, next, open: &mut dyn Iterator<Item = (u64, Delivery)>| {
                 let committed = self.offsets.get(&name.group, &name.topic, name.queue).map_or(0, unsigned);
-                let waits = |(offset, last): &(u64, Delivery)| {
-                    let until_ms = last.visible_ms.min(last.popped_ms.saturating_add(KEPT_MAX_MS));
-                    *offset >= committed && now_ms < until_ms.saturating_add(FETCHED_WITHIN_MS)
-                };
+                let waits =
+                    |(offset, last): &(u64, Delivery)| *offset >= committed && is_waiting(last, now_ms);
                 let open: Vec<_> = open.filter(waits).collect();
                 if open.is_empty() {
                     all.remove(name);

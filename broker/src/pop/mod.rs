@@ -50,9 +50,12 @@ pub(crate) use answer_requests::{
 };
 pub(crate) use assignment::Assignments;
 pub(crate) use beginnings::{ASK, BEGIN, HAS_BEGUN, LOG_END, MARK, MARKED};
+pub(crate) use claimed::delivered_again;
 pub(crate) use feature::PopFeature;
+pub(crate) use floor::is_waiting;
 pub(crate) use inspection::PoppedQueue;
 pub(crate) use leases::{LeaseAction, LeaseRequest, VIA};
+pub(crate) use moves::{for_each, may_dead_letter, pause_max, report_dead_letters};
 pub(crate) use owner::{DeliveryOwner, HeldMessage, InFlight, OpenRecord, Target, malformed_handle};
 pub(crate) use popper::{Popper, PopperParts};
 pub(crate) use proxied::{ProxiedCall, ProxiedReceive, SUPERSEDED};

@@ -20,6 +20,7 @@ use super::floor::{Retry, has_failed};
 use super::owner::HeldMessage;
 use super::popper::{Popper, PopperParts};
 use super::queue::Pause;
+use crate::config::LiveConfig;
 use crate::error::BrokerError;
 use crate::log::{GroupVersion, LogError, outcome_of};
 use crate::message::dead_letter_topic;
@@ -92,15 +93,7 @@ impl PopFeature {
         }
         for_each(moving.into_values().collect(), |retry| popper.copy_forward(retry)).await?;
         for ((name, reason), retries) in dead {
-            tracing::error!(
-                group = &*name.group,
-                topic = &*name.topic,
-                queue_id = name.queue,
-                count = retries.len(),
-                "the disk is nearly full, and messages that wait for a retry cannot move out of the oldest segments: {reason}. \
-                 Dead-lettering them; resend them from {}, and grow the disk",
-                dead_letter_topic(&name.group)
-            );
+            report_dead_letters(&name, retries.len(), reason);
             for_each(retries, |retry| popper.dead_letter(retry)).await?;
         }
         Ok(())
@@ -112,7 +105,26 @@ pub(crate) fn may_dead_letter(last: &Delivery, store: &MessageStore, now_ms: i64
     has_failed(last) || now_ms - last.popped_ms >= PROCESSED_WITHIN_MS || !store.admits(Admission::Send)
 }
 
-async fn for_each<F>(retries: Vec<Retry>, store: impl FnMut(Retry) -> F) -> Result<(), BrokerError>
+/// Logs that waiting messages become dead letters, and why they cannot move.
+pub(crate) fn report_dead_letters(name: &QueueName, count: usize, reason: &str) {
+    tracing::error!(
+        group = &*name.group,
+        topic = &*name.topic,
+        queue_id = name.queue,
+        count,
+        "the disk is nearly full, and messages that wait for a retry cannot move out of the oldest segments: {reason}. \
+         Dead-lettering them; resend them from {}, and grow the disk",
+        dead_letter_topic(&name.group)
+    );
+}
+
+/// How long a group gets nothing from the segments that retention is about to delete.
+pub(crate) fn pause_max(config: &LiveConfig) -> Duration {
+    config.get().store.clean_interval.duration() * PAUSED_CHECKS + LOGGED_WITHIN
+}
+
+/// Stores the copies or dead letters of several retries at a time.
+pub(crate) async fn for_each<T, F>(retries: Vec<T>, store: impl FnMut(T) -> F) -> Result<(), BrokerError>
 where
     F: Future<Output = Result<(), BrokerError>>,
 {
@@ -124,8 +136,7 @@ impl Popper {
     /// there could have a new retry at each check of retention.
     fn pause_queues(&self, retries: &[Retry], before: u64) -> Result<(), StoreError> {
         let PopperParts { table, store, config, runtime, .. } = &self.parts;
-        let until =
-            runtime.now() + config.get().store.clean_interval.duration() * PAUSED_CHECKS + LOGGED_WITHIN;
+        let until = runtime.now() + pause_max(config);
         for name in retries.iter().map(|retry| &retry.name).collect::<BTreeSet<_>>() {
             if let Some(queue) = table.find(&name.group, &name.topic, name.queue) {
                 let before_offset = store.queue_end_at(&name.topic, name.queue, before)?;

@@ -10,6 +10,7 @@ use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, topic};
 use store::{HeldBack, KeyQuery, MessageStore};
 
+use crate::lite_groups as lite;
 use crate::popping::{ANY, Ask, Popped, acknowledge, bodies, hide, pop, popped, request};
 use crate::simulated::World;
 use crate::support::{Client, Matchmaker, Sent, send_request, start, until};
@@ -692,6 +693,104 @@ async fn a_disk_full_of_pop_retries_dead_letters_the_oldest_and_takes_sends() {
     }
     assert!(dead > 0 && retried > 0, "{dead} dead letters, {retried} retries");
     assert_eq!(dead + retried, store.max_offset("TopicA", 0));
+    stop(broker).await;
+}
+
+/// A broker with a small disk, and a lite group that gets all these messages.
+async fn serving_lite(keys: &[(&str, &str)], bodies: &[&str]) -> (World, Broker, Client) {
+    let world = world_with_disk_of(64);
+    let broker = world.start(&[&KEYS[..], &lite::ON, keys].concat()).await;
+    let client = world.client();
+    lite::create(&client, &[("+lite.sub.wildcard", "true")]).await;
+    lite::send(&client, bodies).await;
+    (world, broker, client)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lite_retry_outlives_expiry_and_a_restart_and_is_not_kept_for_ever() {
+    // The lite topic expires after 600 s.
+    for (delay, is_fetched, gone_after) in [(200, true, 5), (200, false, 65), (6_000, false, 420)] {
+        let (mut world, broker, client) = serving_lite(&[], &["a0", "a1"]).await;
+        lite::retry_after(&client, &lite::receive(&client, "x", 1).await[0], Duration::from_secs(delay))
+            .await;
+        fill(&client, &broker.parts().store, 3).await;
+        world.kill(broker).await;
+        let broker = world.start(&[&KEYS[..], &lite::ON].concat()).await;
+        pass(200).await;
+        assert_eq!(broker.parts().store.commit_log_min(), 0);
+        if is_fetched {
+            assert_eq!(lite::consume(&world.client(), "x").await, ["a0", "a1"]);
+        }
+        pass(gone_after).await;
+        assert!(broker.parts().store.commit_log_min() > 0, "{delay} s");
+        stop(broker).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lite_retries_on_full_disks_become_dead_letters_in_order_and_their_lite_topic_continues() {
+    let keys = [&KEYS[3..], &LIMITS, &lite::ON, &[("mappedFileSizeCommitLog", "5246976")]].concat();
+    let mut trio = Trio::start(&keys).await;
+    trio.hand_over_to(0).await;
+    (1..3).for_each(|number| trio.disk(number).set_capacity(Some(80 << 20)));
+    let client = trio.client(0);
+    lite::create(&client, &[("+lite.sub.wildcard", "true")]).await;
+    lite::send(&client, &["a0", "a1", "a2"]).await;
+    let got = lite::receive(&client, "x", 3).await;
+    lite::retry_after(&client, &got[0], RETRY).await;
+    assert!(lite::acknowledge(&client, &got[1]).await);
+    fill_until_deleted(&client, &trio.running(0).broker.parts().store).await;
+    trio.stop_one(0).await;
+    let client = trio.client(trio.leader().await);
+    assert_eq!(all(&client, "%DLQ%L").await, ["a0", "a2"]);
+    lite::send(&client, &["a3"]).await;
+    assert_eq!(lite::consume(&client, "x").await, ["a3"]);
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_lite_group_in_the_oldest_segment_stops_no_send_and_gets_no_dead_letter() {
+    let (_world, broker, client) = serving_lite(&LIMITS, &["a"; 700]).await;
+    let store = Arc::clone(&broker.parts().store);
+    while store.commit_log_min() == 0 {
+        let got = lite::receive(&client, "x", 1).await;
+        client.send("Other", 0, &"x".repeat(32_000), "").await;
+        tokio::time::sleep(Duration::from_millis(230)).await;
+        for one in &got {
+            assert!(lite::acknowledge(&client, one).await);
+        }
+    }
+    assert_eq!(store.max_offset("%DLQ%L", 0), 0);
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_lite_group_gets_newer_messages_and_continues_if_nothing_is_deleted() {
+    let (_world, broker, client) = serving_lite(&LIMITS, &["a0", "a1"]).await;
+    fill(&client, &broker.parts().store, 2).await;
+    let got = lite::receive(&client, "x", 1).await;
+    broker.parts().store.move_waiting(HeldBack { before: SEGMENT, reach: SEGMENT, is_short: true });
+    pass(1).await;
+    assert!(lite::acknowledge(&client, &got[0]).await);
+    lite::send(&client, &["b0"]).await;
+    assert_eq!(lite::consume(&client, "x").await, ["b0"]);
+    pass(5).await;
+    assert_eq!(lite::consume(&client, "x").await, ["a1"]);
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_sends_do_not_wait_for_the_first_delivery_of_a_lite_message() {
+    let (_world, broker, client) = serving_lite(&LIMITS, &["a0"]).await;
+    let got = lite::receive(&client, "x", 1).await;
+    assert_eq!(lite::bodies(&got), ["a0"]);
+    lite::retry_after(&client, &got[0], RETRY).await;
+    while client.call(send_request("Other", 0, &"x".repeat(32_000), "")).await.code == 0 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    pass(3).await;
+    client.send("Other", 0, "accepted", "").await;
+    assert_eq!(all(&client, "%DLQ%L").await, ["a0"]);
     stop(broker).await;
 }
 

@@ -31,7 +31,7 @@ const INVISIBLE: Duration = Duration::from_secs(20);
 
 /// A delivered message.
 #[derive(Debug, Clone)]
-struct Got {
+pub struct Got {
     body: String,
     name: String,
     offset: String,
@@ -115,19 +115,27 @@ async fn receive_within(client: &Client, id: &str, count: i32, wait: Duration) -
     got.collect()
 }
 
-async fn receive(client: &Client, id: &str, count: i32) -> Vec<Got> {
+pub async fn receive(client: &Client, id: &str, count: i32) -> Vec<Got> {
     receive_within(client, id, count, Duration::ZERO).await
 }
 
-fn bodies(got: &[Got]) -> Vec<&str> {
+pub fn bodies(got: &[Got]) -> Vec<&str> {
     got.iter().map(|one| one.body.as_str()).collect()
 }
 
 /// Returns whether the acknowledgement had an effect.
-async fn acknowledge(client: &Client, got: &Got) -> bool {
+pub async fn acknowledge(client: &Client, got: &Got) -> bool {
+    answer_for(client, got, RemotingCommand::request(RequestCode::AckMessage)).await
+}
+
+pub async fn retry_after(client: &Client, got: &Got, delay: Duration) {
+    let request = RemotingCommand::request(RequestCode::ChangeMessageInvisibleTime);
+    assert!(answer_for(client, got, request.with_ext("invisibleTime", &delay.as_millis().to_string())).await);
+}
+
+async fn answer_for(client: &Client, got: &Got, request: RemotingCommand) -> bool {
     let handle = format!("0 {} 1 999 0 broker-a 0 {}", got.at_ms, got.offset);
     let fields = [("consumerGroup", "L"), ("topic", "P"), ("queueId", "0"), ("extraInfo", &handle)];
-    let request = RemotingCommand::request(RequestCode::AckMessage);
     let request = fields.iter().fold(request, |request, (name, value)| request.with_ext(name, value));
     let answer = client.call(request.with_ext("offset", &got.offset).with_ext("liteTopic", &got.name)).await;
     assert_eq!(answer.code, 0, "{:?}", answer.remark);

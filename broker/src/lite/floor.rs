@@ -1,0 +1,131 @@
+//! The open messages of lite groups, which retention keeps for their redelivery (docs/adr/0056).
+//!
+//! They are consumed in order, so they cannot move. When a disk needs their segments, they become dead letters.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use progress::{Answer, Delivery, QueueName};
+use protocol::{Text, light};
+use store::{Admission, MessageStore, QueuePositions};
+
+use super::acknowledge::held;
+use super::change::Bound;
+use super::dispatch::Pause;
+use super::feature::LiteFeature;
+use super::service::LiteService;
+use super::table::{Entry, LiteTable};
+use crate::error::BrokerError;
+use crate::log::LogError;
+use crate::pop::{self, DeliveryOwner};
+
+/// A message that one group gets again unless it is acknowledged. A session does not record whether its delivery has failed.
+pub(super) struct Retry {
+    parent: Text,
+    group: Text,
+    lite_topic: Arc<str>,
+    offset: u64,
+    pub(super) position: u64,
+    last: Delivery,
+}
+
+impl LiteTable {
+    /// The retries before a position, in the order of the log. Each step may read the disk.
+    pub(super) fn retries_before(
+        &self,
+        queues: &dyn QueuePositions,
+        before: u64,
+    ) -> impl Iterator<Item = Retry> {
+        let (groups, now, mut retries) = (self.lock(), self.now(), Vec::new());
+        for (bound, Entry { state, dispatch }) in groups.all() {
+            let (parent, group) = (Text::from(bound.parent), Text::from(bound.group));
+            for (name, delivery) in state.deliveries() {
+                let visible_ms = dispatch.hidden_until_ms(name, delivery, groups.began, now);
+                let open = delivery.deliveries().map(|(message, last)| Retry {
+                    parent: parent.clone(),
+                    group: group.clone(),
+                    lite_topic: Arc::clone(name),
+                    offset: message.offset,
+                    position: message.position,
+                    // The log has no time for a message that was returned or released.
+                    last: Delivery { visible_ms: visible_ms.max(last.popped_ms), ..last },
+                });
+                retries.extend(
+                    open.filter(|retry| retry.position < before && pop::is_waiting(&retry.last, now.ms)),
+                );
+            }
+        }
+        drop(groups);
+        retries.sort_by_key(|retry| retry.position);
+        // The lite topic may have expired, and the message may be deleted or in tiered storage.
+        retries.into_iter().filter(move |retry| {
+            queues.needed_from(&light::queue_of(&retry.parent, &retry.lite_topic), 0, retry.offset)
+                <= retry.position
+        })
+    }
+
+    /// Whether a group has to leave the message at this position to retention.
+    pub(super) fn is_paused(&self, bound: Bound<'_>, position: u64) -> bool {
+        let pause = self.lock().get(bound).and_then(|entry| entry.dispatch.pause);
+        pause.is_some_and(|pause| position < pause.before && self.now().at < pause.until)
+    }
+}
+
+impl LiteFeature {
+    /// Calls `found` with the position and the size of each waiting message before a position.
+    pub(crate) fn each_before(&self, store: &MessageStore, before: u64, found: &mut dyn FnMut(u64, u32)) {
+        for Retry { position, .. } in self.table.retries_before(store.queue_positions(), before) {
+            // Its dead letter reports the error of a message that cannot be read.
+            if let Ok(Some(record)) = store.any_message_at(position) {
+                found(position, record.len() as u32);
+            }
+        }
+    }
+
+    /// Dead-letters the waiting messages before a position. Their groups get no more of that part of the log, or they could have a
+    /// new retry there at each check of retention.
+    pub(crate) async fn dead_letter_before(&self, before: u64) -> Result<(), BrokerError> {
+        let service = self.service.get().and_then(Weak::upgrade).ok_or(LogError::Busy)?;
+        let (table, writer) = (Arc::clone(&self.table), &service.parts.writer);
+        let store = Arc::clone(&writer.store);
+        let find = move || table.retries_before(store.queue_positions(), before).collect::<Vec<_>>();
+        let retries = writer.runtime.blocking(find).await;
+        let now = self.table.now();
+        let pause = Pause { before, until: now.at + pop::pause_max(&service.parts.config) };
+        let mut dead = BTreeMap::<QueueName, BTreeMap<Arc<str>, Vec<Retry>>>::new();
+        for retry in retries {
+            let bound = Bound { parent: &retry.parent, group: &retry.group };
+            self.table.lock().get_or_add(bound).dispatch.pause = Some(pause);
+            if pop::may_dead_letter(&retry.last, &writer.store, now.ms) {
+                let name = QueueName { group: bound.group.into(), topic: bound.parent.into(), queue: 0 };
+                dead.entry(name).or_default().entry(Arc::clone(&retry.lite_topic)).or_default().push(retry);
+            }
+        }
+        for (name, sessions) in dead {
+            pop::report_dead_letters(&name, sessions.values().map(Vec::len).sum(), "they are in lite topics");
+            pop::for_each(sessions.into_values().collect(), |retries| service.dead_letter(retries)).await?;
+        }
+        Ok(())
+    }
+}
+
+impl LiteService {
+    /// Dead-letters messages of one session in their order. Each is done only when the log has its dead letter.
+    async fn dead_letter(self: &Arc<Self>, retries: Vec<Retry>) -> Result<(), BrokerError> {
+        for Retry { parent, group, lite_topic, offset, last, .. } in retries {
+            let message = held(&parent, &lite_topic, last.popped_ms, offset);
+            let (store, queue) =
+                (Arc::clone(&self.parts.writer.store), light::queue_of(&parent, &lite_topic));
+            // A message that is damaged beyond repair has no record, and must not keep the disk full.
+            let read = move || store.message_in_queue(&queue, 0, offset);
+            if let Some(record) = self.parts.writer.runtime.blocking(read).await?
+                && let Some(group) = self.find_group(&group)
+            {
+                let record = pop::delivered_again(&record, last.attempts().saturating_sub(1));
+                self.parts.dead_letters.to_dead_letter_queue(&group, &record, Admission::Move).await?;
+            }
+            pop::answered(self, message.in_group(&group), Answer::Done).await?;
+        }
+        Ok(())
+    }
+}
