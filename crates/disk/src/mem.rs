@@ -241,7 +241,9 @@ impl Inner {
 
     fn used(&self) -> u64 {
         let inode = |node: &Node| if let Node::File(inode) = node { Some(*inode) } else { None };
-        let inodes: HashSet<usize> = self.names.values().filter_map(inode).collect();
+        let mut inodes: Vec<usize> = self.names.values().filter_map(inode).collect();
+        inodes.sort_unstable();
+        inodes.dedup();
         inodes.into_iter().map(|inode| self.inodes[inode].seen.len() as u64).sum()
     }
 
@@ -254,6 +256,11 @@ impl Inner {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A name and all below it, which follow it in the order of paths.
+    fn tree<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = (&'a PathBuf, &'a Node)> {
+        self.names.range(path.to_path_buf()..).take_while(move |(name, _)| name.starts_with(path))
     }
 
     fn is_directory(&self, path: &Path) -> bool {
@@ -306,7 +313,7 @@ impl Disk for MemDisk {
         if !inner.is_directory(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let children = inner.names.iter().filter(|(child, _)| child.parent() == Some(path));
+        let children = inner.tree(path).filter(|(child, _)| child.parent() == Some(path));
         Ok(children.map(|(child, node)| inner.describe(child, *node)).collect())
     }
 
@@ -359,8 +366,7 @@ impl Disk for MemDisk {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
         inner.change()?;
-        let doomed: Vec<PathBuf> =
-            inner.names.keys().filter(|name| name.starts_with(path)).cloned().collect();
+        let doomed: Vec<PathBuf> = inner.tree(path).map(|(name, _)| name.clone()).collect();
         if doomed.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -429,8 +435,8 @@ impl Disk for MemDisk {
 
     fn space(&self, _path: &Path) -> io::Result<Space> {
         let inner = self.0.lock();
-        let total = inner.capacity.unwrap_or(1 << 40);
-        Ok(Space { total, available: total.saturating_sub(inner.used()), used: inner.used() })
+        let (total, used) = (inner.capacity.unwrap_or(1 << 40), inner.used());
+        Ok(Space { total, available: total.saturating_sub(used), used })
     }
 
     fn life(&self, _path: &Path) -> Option<u128> {

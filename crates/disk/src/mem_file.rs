@@ -3,25 +3,30 @@
 use std::ops::Range;
 use std::time::SystemTime;
 
+use bytes::{Bytes, BytesMut};
+
 use crate::faults::Chance;
 
 /// The unit in which a write can be torn.
 const SECTOR_BYTES: u64 = 512;
 /// The unit that can be written without reading it first.
 const BLOCK_BYTES: u64 = 4096;
+/// The unit in which the two versions of a file share memory.
+const PAGE_BYTES: usize = 4096;
 
 /// A change that was made but not synced.
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
-    Write { position: u64, bytes: Vec<u8> },
+    Write { position: u64, bytes: Bytes },
     SetLen(u64),
     Zero { position: u64, len: u64 },
 }
 
-/// The bytes of a file. Zeros behind the last write take no memory: a segment has its full size from the beginning.
+/// The bytes of a file. What was never written takes no memory: a segment has its full size from the beginning.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Content {
-    written: Vec<u8>,
+    /// A page that is short or missing continues with zeros.
+    pages: Vec<Bytes>,
     len: usize,
 }
 
@@ -31,22 +36,59 @@ impl Content {
         self.len
     }
 
-    /// Fills `buffer` with the bytes from `start` on.
-    pub(crate) fn copy_to(&self, start: usize, buffer: &mut [u8]) {
-        let written = self.written.get(start..).unwrap_or_default();
-        let (head, zeros) = buffer.split_at_mut(written.len().min(buffer.len()));
-        head.copy_from_slice(&written[..head.len()]);
-        zeros.fill(0);
+    /// The bytes of a range, in pieces.
+    pub(crate) fn read(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
+        pages_of(range).flat_map(move |(number, part)| {
+            let page = self.pages.get(number).map_or(&[][..], |page| &page[..]);
+            let written = page.get(part.start..part.end.min(page.len())).unwrap_or_default();
+            [written, &ZEROS[..part.len() - written.len()]]
+        })
     }
 
-    /// The bytes up to `end`, to change them.
-    fn up_to(&mut self, end: usize) -> &mut [u8] {
-        if self.written.len() < end {
-            self.written.resize(end, 0);
-        }
+    /// Whole pages are not copied.
+    fn write(&mut self, start: usize, mut bytes: Bytes) {
+        let end = start + bytes.len();
         self.len = self.len.max(end);
-        &mut self.written[..end]
+        self.pages.resize(self.pages.len().max(end.div_ceil(PAGE_BYTES)), Bytes::new());
+        for (number, part) in pages_of(start..end) {
+            let piece = bytes.split_to(part.len());
+            if piece.len() == PAGE_BYTES {
+                self.pages[number] = piece;
+            } else {
+                self.edit(number, part, |old| old.copy_from_slice(&piece));
+            }
+        }
     }
+
+    /// Changes a part of a page, which is copied first if it is shared.
+    fn edit(&mut self, number: usize, part: Range<usize>, change: impl FnOnce(&mut [u8])) {
+        self.pages.resize(self.pages.len().max(number + 1), Bytes::new());
+        let mut page = BytesMut::from(std::mem::take(&mut self.pages[number]));
+        page.resize(page.len().max(part.end), 0);
+        change(&mut page[part]);
+        self.pages[number] = page.freeze();
+    }
+
+    fn zero(&mut self, range: Range<usize>) {
+        for (number, part) in pages_of(range.start..range.end.min(self.pages.len() * PAGE_BYTES)) {
+            if part.len() == PAGE_BYTES {
+                self.pages[number] = Bytes::new();
+            } else {
+                self.edit(number, part, |old| old.fill(0));
+            }
+        }
+    }
+}
+
+/// The numbers of the pages that a range touches, and its part of each.
+fn pages_of(range: Range<usize>) -> impl Iterator<Item = (usize, Range<usize>)> {
+    let Range { start, end } = range;
+    let numbers = if start < end { start / PAGE_BYTES..end.div_ceil(PAGE_BYTES) } else { 0..0 };
+    numbers.map(move |number| {
+        let first = number * PAGE_BYTES;
+        (number, start.saturating_sub(first)..PAGE_BYTES.min(end - first))
+    })
 }
 
 /// One file.
@@ -114,7 +156,8 @@ impl Inode {
         let at = position as usize;
         for content in [&mut self.seen, &mut self.durable] {
             if at < content.len {
-                content.up_to(at + 1)[at] ^= 0x40;
+                let in_page = at % PAGE_BYTES;
+                content.edit(at / PAGE_BYTES, in_page..in_page + 1, |byte| byte[0] ^= 0x40);
             }
         }
     }
@@ -139,30 +182,23 @@ impl Inode {
 
 fn apply(content: &mut Content, change: &Change) {
     match change {
-        Change::Write { position, bytes } => {
-            let start = *position as usize;
-            content.up_to(start + bytes.len())[start..].copy_from_slice(bytes);
-        }
+        Change::Write { position, bytes } => content.write(*position as usize, bytes.clone()),
         Change::SetLen(len) => {
+            content.zero(*len as usize..content.len);
             content.len = *len as usize;
-            content.written.truncate(content.len);
         }
-        Change::Zero { position, len } => {
-            let end = ((*position + *len) as usize).min(content.written.len());
-            let start = (*position as usize).min(end);
-            content.written[start..end].fill(0);
-        }
+        Change::Zero { position, len } => content.zero(*position as usize..(*position + *len) as usize),
     }
 }
 
 /// Keeps some sectors of a write.
-fn tear(content: &mut Content, position: u64, new: &[u8], chance: &mut Chance) {
+fn tear(content: &mut Content, position: u64, new: &Bytes, chance: &mut Chance) {
     let mut at = 0;
     while at < new.len() {
         let sector_end = ((position + at as u64) / SECTOR_BYTES + 1) * SECTOR_BYTES;
         let end = ((sector_end - position) as usize).min(new.len());
         if chance.below(2) == 0 {
-            apply(content, &Change::Write { position: position + at as u64, bytes: new[at..end].to_vec() });
+            content.write(position as usize + at, new.slice(at..end));
         }
         at = end;
     }

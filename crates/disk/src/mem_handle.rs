@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use parking_lot::Mutex;
 
 use crate::disk::DiskFile;
@@ -37,10 +37,23 @@ impl MemFile {
         let held = Arc::clone(&self.disk.lock().held);
         held.1.wait_while(&mut held.0.lock(), |held| is_held(held));
     }
-}
 
-impl DiskFile for MemFile {
-    fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
+    /// Gives `take` up to `len` bytes in pieces, and returns their number.
+    fn read(&self, position: u64, len: usize, take: impl FnMut(&[u8])) -> io::Result<usize> {
+        self.alive(|inner| {
+            inner.faults.read()?;
+            let seen = &inner.inodes[self.inode].seen;
+            let start = (position as usize).min(seen.len());
+            let count = len.min(seen.len() - start);
+            if !inner.inodes[self.inode].is_readable(&(start as u64..(start + count) as u64)) {
+                return Err(input_output_error());
+            }
+            seen.read(start..start + count).for_each(take);
+            Ok(count)
+        })
+    }
+
+    fn write(&self, position: u64, bytes: Bytes) -> io::Result<()> {
         self.wait_while(|held| held.writes);
         self.alive(|inner| {
             inner.change()?;
@@ -49,9 +62,15 @@ impl DiskFile for MemFile {
             if !inner.inodes[self.inode].is_writable(&(position..position + bytes.len() as u64)) {
                 return Err(input_output_error());
             }
-            inner.change_file(self.inode, Change::Write { position, bytes: bytes.to_vec() });
+            inner.change_file(self.inode, Change::Write { position, bytes });
             Ok(())
         })
+    }
+}
+
+impl DiskFile for MemFile {
+    fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write(position, Bytes::copy_from_slice(bytes))
     }
 
     fn write_vectored_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
@@ -59,26 +78,17 @@ impl DiskFile for MemFile {
         for slice in slices {
             bytes.extend_from_slice(slice);
         }
-        self.write_at(position, &bytes)
+        self.write(position, bytes.into())
     }
 
-    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.alive(|inner| {
-            inner.faults.read()?;
-            let seen = &inner.inodes[self.inode].seen;
-            let start = (position as usize).min(seen.len());
-            let count = buffer.len().min(seen.len() - start);
-            if !inner.inodes[self.inode].is_readable(&(start as u64..(start + count) as u64)) {
-                return Err(input_output_error());
-            }
-            seen.copy_to(start, &mut buffer[..count]);
-            Ok(count)
-        })
+    fn read_at(&self, position: u64, mut buffer: &mut [u8]) -> io::Result<usize> {
+        let len = buffer.len();
+        self.read(position, len, |piece| buffer.put_slice(piece))
     }
 
     fn read_bytes(&self, position: u64, len: usize) -> io::Result<Bytes> {
-        let mut buffer = vec![0; len];
-        if self.read_at(position, &mut buffer)? < len {
+        let mut buffer = Vec::with_capacity(len);
+        if self.read(position, len, |piece| buffer.extend_from_slice(piece))? < len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(buffer.into())

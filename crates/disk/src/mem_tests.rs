@@ -163,3 +163,41 @@ fn a_directory_that_replaces_a_removed_one_stays() {
         }
     }
 }
+
+#[test]
+fn a_file_has_the_bytes_of_a_plain_array_after_any_changes_and_crashes() {
+    let (disk, mut chance) = (MemDisk::new(), Chance::from_seed(1));
+    let (mut seen, mut durable) = (Vec::<u8>::new(), Vec::new());
+    for step in 0..1_000_usize {
+        let file = disk.open(Path::new("/file"), OpenHow::Create).unwrap();
+        disk.sync_dir(Path::new("/")).unwrap();
+        let [start, len] = [(); 2].map(|()| (chance.below(6) * 2_048 + chance.below(3)).saturating_sub(1));
+        let range = start as usize..(start + len) as usize;
+        match chance.below(7) {
+            0 => {
+                file.set_len(start).unwrap();
+                seen.resize(range.start, 0);
+            }
+            1 => {
+                file.zero(start, len).unwrap();
+                seen.iter_mut().take(range.end).skip(range.start).for_each(|byte| *byte = 0);
+            }
+            2 => {
+                file.sync_data().unwrap();
+                durable.clone_from(&seen);
+            }
+            3 => {
+                disk.crash();
+                seen.clone_from(&durable);
+            }
+            _ => {
+                let bytes: Vec<u8> = range.clone().map(|at| ((at + step) % 251) as u8).collect();
+                file.write_at(start, &bytes).unwrap();
+                assert_eq!(file.read_bytes(start, bytes.len()).unwrap(), bytes, "step {step}");
+                seen.resize(seen.len().max(range.end), 0);
+                seen[range].copy_from_slice(&bytes);
+            }
+        }
+        assert_eq!(content(&disk, "/file").unwrap(), seen, "step {step}");
+    }
+}

@@ -129,6 +129,8 @@ fn run_here(scenario: &Scenario) -> Report {
 fn run_apart(program: &Path, seed: u64) -> anyhow::Result<Report> {
     let mut command = Command::new(program);
     command.args(["--seeds", &format!("{seed}..{}", seed + 1)]).stdin(Stdio::null()).stderr(Stdio::inherit());
+    // The process is short-lived, and memory that it returns to the system costs page faults later.
+    command.env("MIMALLOC_PURGE_DELAY", "-1");
     let output = command.output().with_context(|| format!("running {}", program.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let found = text.lines().find(|line| line.starts_with("seed ")).map(str::to_owned);
