@@ -48,10 +48,13 @@ fn a_transfer_to_a_replica_without_a_vote_is_refused_and_the_group_is_formed() {
     });
 }
 
+/// No name server is left that knows the group: its record alone would hold them back.
 #[test]
 fn empty_replicas_that_have_met_the_founder_form_no_second_group_even_after_a_power_cut() {
     with_client(Shape::Founding(3), async |cluster, wire| {
         found(cluster, wire).await;
+        let name_server = cluster.name_servers().next().expect("a name server");
+        cluster.machine_mut(name_server).take_down();
         for number in 2..=3 {
             cluster.network().cut(address(1), address(number));
             cluster.machine(number).cut_power(7);
