@@ -24,7 +24,7 @@ const HEADERS_BYTES: u64 = 160;
 /// For so long after a message has become visible, a consumer's read does not check it (docs/adr/0057).
 const TRUSTED_FOR: Duration = Duration::from_millis(300);
 /// One unit of a consume queue.
-const UNIT_BYTES: u64 = 20;
+pub(crate) const UNIT_BYTES: u64 = 20;
 
 impl Injector {
     /// Flips bits and loses blocks in the logs of all replicas, at times in the same entry of two.
@@ -68,7 +68,12 @@ impl Injector {
         sleep(Duration::from_millis(dice.between(1_000, 6_000))).await;
         self.on(&[damaged, intact], |machine| {
             machine.keep_down();
-            machine.cut_power(dice.roll());
+            // Each sync rewrites the durable mark, so it falls far behind only if none of these writes is kept.
+            if machine.number() == damaged && dice.chance(70) {
+                machine.cut_power_before_writeback();
+            } else {
+                machine.cut_power(dice.roll());
+            }
         });
         {
             let mut cluster = self.cluster.lock();
@@ -238,11 +243,13 @@ impl Log {
     }
 }
 
-fn queues() -> PathBuf {
+/// The directory of the first group's consume queues.
+pub(crate) fn queues() -> PathBuf {
     Path::new(&Group::FIRST.root()).join("consumequeue")
 }
 
-fn file_of(position: u64) -> PathBuf {
+/// The segment with this position of the first group's log.
+pub(crate) fn file_of(position: u64) -> PathBuf {
     Group::FIRST.commit_log().join(format!("{:020}", position / SEGMENT_BYTES * SEGMENT_BYTES))
 }
 

@@ -12,6 +12,7 @@ mod strike;
 mod upload;
 
 pub use bad_machine::draw_bad_machines;
+pub(crate) use damage::{UNIT_BYTES, file_of, queues};
 pub use kind::{Blow, Fault, Target};
 pub use last::LastFault;
 pub use local_state::draw_local;

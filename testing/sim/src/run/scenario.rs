@@ -171,6 +171,9 @@ impl Scenario {
         if shape == Shape::Group(3) && !expires && !threatens_copies {
             episodes.extend(Episode::draw_for_identity(dice.fork("identity"), is_async));
         }
+        if threatens_copies && shape.is_raft() {
+            episodes.extend(Episode::draw_for_copies(dice.fork("aimed damage")));
+        }
         let mut version = dice.fork("group version");
         // A group of version 1 refuses lite topics, and uploads nothing.
         let is_held_back = shape.is_raft() && version.chance(HELD_BACK_PERCENT) && !is_lite && !is_tiered;

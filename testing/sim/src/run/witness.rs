@@ -74,9 +74,9 @@ impl Witness {
         self.send(at, due_in, &format!("TIMER_DELAY_MS\u{1}{}\u{2}", (due_in + skipped).as_millis())).await;
     }
 
-    /// Sends a half message, which [`Self::finish`] commits. No producer of its group is connected for a check-back.
+    /// Sends a half message, which [`Self::finish`] commits.
     pub(super) async fn begin_transaction(&self) {
-        let properties = format!("TAGS\u{1}{TAG}\u{2}TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}");
+        let properties = half_properties();
         let value = self.next_value();
         if let Ended::Ok(Answer::Placed(half)) =
             self.wire.send_with(0, 0, value, BODY_BYTES, &properties).await
@@ -119,12 +119,7 @@ impl Witness {
     /// Names the half message's first position, as its producer would, although it has moved since.
     async fn commit(&self) {
         let Some((value, half)) = self.notes.lock().open.take() else { return };
-        let request = RemotingCommand::request(RequestCode::EndTransaction)
-            .with_ext("producerGroup", GROUP)
-            .with_ext("tranStateTableOffset", &half.offset.to_string())
-            .with_ext("commitLogOffset", &half.physical.to_string())
-            .with_ext("commitOrRollback", COMMIT)
-            .with_ext("msgId", "");
+        let request = commit_request(&half);
         let began = Instant::now();
         while !matches!(self.wire.ask(0, request.clone()).await, Ended::Ok(_))
             && began.elapsed() < SERVED_WITHIN
@@ -188,6 +183,21 @@ impl Witness {
         values.extend(self.notes.lock().judge(&answer, *offset..next, member));
         Some(std::mem::replace(offset, next) < next)
     }
+}
+
+/// The properties of a half message whose producer answers no check-back.
+pub(super) fn half_properties() -> String {
+    format!("TAGS\u{1}{TAG}\u{2}TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}")
+}
+
+/// The request that commits such a message.
+pub(super) fn commit_request(half: &Placed) -> RemotingCommand {
+    RemotingCommand::request(RequestCode::EndTransaction)
+        .with_ext("producerGroup", GROUP)
+        .with_ext("tranStateTableOffset", &half.offset.to_string())
+        .with_ext("commitLogOffset", &half.physical.to_string())
+        .with_ext("commitOrRollback", COMMIT)
+        .with_ext("msgId", "")
 }
 
 impl Notes {

@@ -326,6 +326,13 @@ impl Machine {
         self.disk.crash_with(seed);
     }
 
+    /// The same, and all unsynced writes are lost.
+    pub fn cut_power_before_writeback(&self) {
+        self.with_life(|life| life.access.cut_power());
+        self.kill();
+        self.disk.crash();
+    }
+
     /// Changes the boot id, by which a replica with ASYNC_FLUSH knows that its machine lost power.
     pub fn set_boot_id(&self, id: u64) {
         let directory = Path::new("/proc/sys/kernel/random");

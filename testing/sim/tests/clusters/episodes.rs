@@ -56,6 +56,12 @@ fn a_topic_whose_deletion_lost_its_leader_has_no_old_offset_when_it_is_recreated
 }
 
 #[test]
+fn a_leader_repairs_a_record_before_it_commits_it_or_rebuilds_its_queue() {
+    play(Episode::DamagedHalf, Shape::Group(3), 1);
+    play(Episode::DamagedRebuild, Shape::Group(3), 1);
+}
+
+#[test]
 fn the_reset_of_a_group_that_pops_outlives_its_broker() {
     play(Episode::Reset, Shape::Single, 6);
     play(Episode::Reset, Shape::Group(3), 2);

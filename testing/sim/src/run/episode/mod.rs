@@ -3,6 +3,7 @@
 //! A power cut under ASYNC_FLUSH may take acknowledged messages, and a reset brings acknowledged ones back. The checkers of the
 //! workloads allow neither, so each episode has its own topic and judges what was acknowledged after its fault.
 
+mod damage;
 mod identity;
 
 use std::collections::BTreeSet;
@@ -64,6 +65,10 @@ pub enum Episode {
     OldDisk,
     /// All machines lose power, and the one with the latest entry loses it in a second cut, after it has reported it.
     TwoPowerCuts,
+    /// The leader's disk damages half messages just before their commits.
+    DamagedHalf,
+    /// The leader's disk damages a consume queue, and the records from which it is rebuilt.
+    DamagedRebuild,
 }
 
 impl Episode {
@@ -91,6 +96,11 @@ impl Episode {
         ];
         let episode = *dice.pick(&all[..all.len() - usize::from(!is_async)])?;
         dice.chance(IDENTITY_PERCENT).then_some(episode)
+    }
+
+    /// At most one of those that damage a message just before a group derives something from it.
+    pub(super) fn draw_for_copies(mut dice: Dice) -> Option<Self> {
+        *dice.pick(&[Some(Self::DamagedHalf), Some(Self::DamagedRebuild), None])?
     }
 
     /// Whether two generations of the group may run meanwhile, each with its own terms.
@@ -123,6 +133,8 @@ impl Episode {
                 Self::MissingVolumes => stage.missing_volumes(&mut dice).await,
                 Self::OldDisk => stage.old_disk().await,
                 Self::TwoPowerCuts => stage.two_power_cuts(&mut dice).await,
+                Self::DamagedHalf => stage.damaged_half(&mut dice).await,
+                Self::DamagedRebuild => stage.damaged_rebuild(&mut dice).await,
             }
         };
         let outcome = timeout(ENDS_WITHIN, played)
