@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::group_version::{HOLD, finalize};
 use crate::rejoining::until_back;
 use crate::simulated::copy;
+use crate::standbys::remove;
 use crate::support::until_asked;
 use crate::trio::{Trio, stored};
 
@@ -97,6 +98,24 @@ async fn a_majority_that_is_short_of_space_deletes_early_on_all_replicas_as_far_
         assert_eq!(deleted(&trio), [1; 3]);
         trio.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_of_two_deletes_nothing_for_one_full_disk_and_keeps_serving_on_equal_disks() {
+    let mut trio = filled(&[]).await;
+    trio.stop_one(2).await;
+    assert_eq!(remove(&trio, 2).await, Ok(()));
+    fill_disk(&trio, 1, 99);
+    sleep(2 * CHECKS).await;
+    assert_eq!(deleted(&trio), [0; 3]);
+    fill_disk(&trio, 0, 99);
+    sleep(CHECKS).await;
+    for _ in 0..MESSAGES {
+        trio.client(0).send("TopicA", 1, &"x".repeat(1_000_000), "").await;
+        sleep(CHECKS).await;
+    }
+    assert!(deleted(&trio)[..2].iter().all(|segments| *segments >= 3));
+    trio.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -232,5 +232,6 @@ async fn collect(replica: &RaftReplica) -> Result<Reports, OperationError> {
     for (node, report) in answers.into_iter().flatten().chain(own_if_member) {
         if voters.contains(&node) { of_voters.push(report) } else { of_learners.push(report) }
     }
-    Ok(Reports { own, of_voters, of_learners, voters: voters.len(), members: members.len() })
+    let is_pair = replica.members(|member| !member.is_standby).len() == 2;
+    Ok(Reports { own, of_voters, of_learners, voters: voters.len(), members: members.len(), is_pair })
 }

@@ -73,6 +73,8 @@ pub(super) struct Reports {
     /// The number of voters, and of all members.
     pub(super) voters: usize,
     pub(super) members: usize,
+    /// Whether the group has two members beside its standbys. One whose third replica is rejoining has three.
+    pub(super) is_pair: bool,
 }
 
 impl Reports {
@@ -117,8 +119,9 @@ impl Reports {
         let mut needs: Vec<u64> = self.of_voters.iter().map(need).collect();
         needs.resize(self.voters, 0);
         needs.sort_unstable();
-        // Half of the voters, such as one of two, decide only when the group would stop otherwise.
-        let satisfied = if self.is_any_full() { self.voters / 2 + 1 } else { self.voters.div_ceil(2) };
+        // Half of the voters decide only when the group would stop otherwise, and one of a pair never does.
+        let half_decides = self.is_any_full() && !self.is_pair;
+        let satisfied = if half_decides { self.voters / 2 + 1 } else { self.voters.div_ceil(2) };
         if self.are_of_majority() {
             needs.get(self.long_absent() + satisfied - 1).copied().unwrap_or(0)
         } else {
@@ -210,7 +213,7 @@ mod tests {
     /// The first one is the replica's own.
     fn of_three(reports: &[Report]) -> Reports {
         let (own, of_voters) = (reports[0].clone(), reports.to_vec());
-        Reports { own, of_voters, of_learners: Vec::new(), voters: 3, members: 3 }
+        Reports { own, of_voters, of_learners: Vec::new(), voters: 3, members: 3, is_pair: false }
     }
 
     fn short(needed_before: u64) -> Report {
@@ -273,12 +276,15 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_voters_decides_only_when_its_disk_would_stop_the_group() {
-        let of_two = |reports: [Report; 2]| Reports { voters: 2, members: 2, ..of_three(&reports) };
+    fn one_of_two_voters_decides_only_when_its_full_disk_would_keep_a_third_from_rejoining() {
+        let of_two =
+            |reports: [Report; 2]| Reports { voters: 2, members: 2, is_pair: true, ..of_three(&reports) };
         assert_eq!(of_two([short(900), HEALTHY]).decided(false), 0);
         assert!(of_two([short(900), HEALTHY]).is_short_alone());
         assert_eq!(of_two([short(900), short(200)]).decided(false), 200);
-        assert_eq!(of_two([HEALTHY, Report { is_full: true, ..short(900) }]).decided(false), 900);
+        let one_is_full = of_two([HEALTHY, Report { is_full: true, ..short(900) }]);
+        assert_eq!(one_is_full.decided(false), 0);
+        assert_eq!(Reports { members: 3, is_pair: false, ..one_is_full }.decided(false), 900);
     }
 
     #[test]
