@@ -35,7 +35,7 @@ const KEYS: [(&str, &str); 6] = [
 /// Only a full disk makes retention delete.
 const KEPT: (&str, &str) = ("fileReservedTime", "72");
 
-async fn pass(seconds: u64) {
+pub async fn pass(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -56,7 +56,7 @@ fn position(sent: &Sent) -> u64 {
 }
 
 /// Sends ordinary messages, slowly enough for retention, until the log has grown by so many segments. None may be refused.
-async fn fill(client: &Client, store: &MessageStore, segments: u64) {
+pub async fn fill(client: &Client, store: &MessageStore, segments: u64) {
     let (end, body) = (store.commit_log_max() + segments * store.segment_bytes(), store.segment_bytes() / 10);
     while store.commit_log_max() < end {
         client.send("Other", 0, &"x".repeat(body as usize), "").await;
@@ -83,7 +83,7 @@ fn numbers(count: usize) -> Vec<String> {
 }
 
 /// Sends one message of each kind that waits for ten minutes, and some whose wait ends early. Returns two half messages.
-async fn send_each_kind(client: &Client, now_ms: i64) -> [Sent; 2] {
+pub async fn send_each_kind(client: &Client, now_ms: i64) -> [Sent; 2] {
     client.send("TopicA", 0, "retry", "").await;
     send_back(client).await;
     for body in numbers(40) {
@@ -95,7 +95,7 @@ async fn send_each_kind(client: &Client, now_ms: i64) -> [Sent; 2] {
     [send_half(client, "Paid", 0, "committed", "").await, send_half(client, "Paid", 0, "dropped", "").await]
 }
 
-async fn expect_each_kind(client: &Client, [committed, dropped]: &[Sent; 2]) {
+pub async fn expect_each_kind(client: &Client, [committed, dropped]: &[Sent; 2]) {
     for (half, decision) in [(committed, COMMIT), (dropped, ROLLBACK), (committed, COMMIT), (dropped, COMMIT)]
     {
         assert_eq!(end(client, half, decision).await, 0);

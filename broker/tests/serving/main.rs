@@ -12,6 +12,7 @@ mod delays;
 mod figures;
 mod floor;
 mod founding;
+mod full_replica;
 mod good_requests;
 mod group;
 mod group_admin;

@@ -11,6 +11,7 @@ use store::DiskPressure;
 use super::backfill::Backfill;
 use super::decision::{Report, Reports};
 use super::deletion::delete;
+use super::eviction::Eviction;
 use crate::raft::log_start::LogStart;
 use crate::raft::questions::{Question, Reply};
 use crate::raft::replica::RaftReplica;
@@ -30,17 +31,18 @@ pub(in crate::raft) async fn keep_checking(replica: Arc<RaftReplica>) {
     let interval = || replica.config.get().store.clean_interval.duration();
     let mut due = replica.runtime.grid().after(replica.runtime.now(), interval());
     replica.log.set_expired_before(replica.log_start.get());
+    let mut eviction = Eviction::default();
     loop {
         let outcome = if replica.missing_bytes() > 0 {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).clamp(INCOMPLETE_PAUSE_MIN, INCOMPLETE_PAUSE_MAX);
-            check(&replica, &mut backfill).await
+            check(&replica, &mut backfill, &mut eviction).await
         } else if tokio::time::timeout_at(due.into(), changed.changed()).await.is_ok() {
             pause = Duration::ZERO;
             delete(&replica).await.map(drop)
         } else {
             due = replica.runtime.grid().after(replica.runtime.now(), interval());
-            check(&replica, &mut backfill).await
+            check(&replica, &mut backfill, &mut eviction).await
         };
         let error = outcome.err().map(|error| error.to_string()).unwrap_or_default();
         if !error.is_empty() && error != logged {
@@ -50,13 +52,20 @@ pub(in crate::raft) async fn keep_checking(replica: Arc<RaftReplica>) {
     }
 }
 
-async fn check(replica: &RaftReplica, backfill: &mut Backfill) -> Result<(), OperationError> {
+async fn check(
+    replica: &RaftReplica,
+    backfill: &mut Backfill,
+    eviction: &mut Eviction,
+) -> Result<(), OperationError> {
     let pressure = pressure(replica).await?;
     let reports = collect(replica).await?;
     note_shortage(replica, reports.is_short_alone());
     // A leader that is incomplete may fail to record the start, and must fetch all the same.
     let decided = decide(replica, &reports, false).await;
     delete(replica).await?;
+    if is_recorded(replica) {
+        eviction.run(replica, &reports).await?;
+    }
     // Release 0.3.0 deletes most on the fullest disk, so an upgrade finds such replicas in a healthy group.
     let is_dispensable = !is_recorded(replica) || reports.majority_holds(replica.log_start.get());
     let stays = is_dispensable && reports.are_of_majority() && replica.missing_bytes() > pressure.room_bytes;
@@ -64,7 +73,11 @@ async fn check(replica: &RaftReplica, backfill: &mut Backfill) -> Result<(), Ope
     if replica.missing_bytes() == 0 {
         backfill.discard(replica).await;
     } else if reports.first_held() < reports.own.held.start {
-        backfill.run(replica, reports.first_held(), pressure.room_bytes).await?;
+        // New entries get the space first: the group may need this replica to commit them.
+        let segments = &replica.segments;
+        let owed =
+            reports.leader_end.saturating_sub(segments.end()).next_multiple_of(segments.segment_bytes());
+        backfill.run(replica, reports.first_held(), pressure.room_bytes.saturating_sub(owed)).await?;
     } else if reports.are_of_majority() {
         return Err(ReplicaError::NoMemberToBackfill {
             from: replica.log_start.get(),
@@ -170,6 +183,10 @@ async fn pressure(replica: &RaftReplica) -> Result<DiskPressure, OperationError>
     Ok(replica.runtime.blocking(move || store.disk_pressure()).await?)
 }
 
+fn written(replica: &RaftReplica) -> u64 {
+    replica.log.status().borrow().last_position
+}
+
 /// This replica's report.
 pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report, OperationError> {
     let (store, leads) = (Arc::clone(&replica.store), replica.log.status().borrow().ready);
@@ -178,6 +195,9 @@ pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report,
     let (held, start) = (replica.held(), replica.log_start.get());
     let segments = Arc::clone(&replica.segments);
     let absences = Some(replica.absences.lengths(replica.runtime.now()));
+    let (node, written) = (replica.number, Some(written(replica)));
+    let evicted = replica.log_start.evicted_before.load(Ordering::Relaxed).min(held.start);
+    let evicted = Some(evicted).filter(|before| *before > start);
     let report = move || {
         let pressure = store.disk_pressure()?;
         // A replica that is behind may have missed a longer `fileReservedTime`. Full disks can keep all replicas from catching up.
@@ -185,15 +205,18 @@ pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report,
             if is_current || pressure.is_short { store.expired_before(pressure.pass_end) } else { 0 };
         let keep_from = store.applied().min(store.waiting_from()).min(store.not_uploaded_from());
         Ok(Report {
+            node,
             start,
             held,
+            written,
+            room_until: pressure.is_full.then(|| segments.end()),
             leads,
             is_due: pressure.is_due || (pressure.is_hour && is_on_time),
-            is_short: pressure.is_short,
-            is_full: pressure.is_full,
+            is_short: pressure.is_short || evicted.is_some(),
+            is_full: pressure.is_full || evicted.is_some(),
             absences,
             expired_before,
-            needed_before: pressure.needed_before,
+            needed_before: pressure.needed_before.max(evicted.unwrap_or(0)),
             keep_from: segments.segment_start(keep_from),
         })
     };
@@ -211,15 +234,23 @@ async fn collect(replica: &RaftReplica) -> Result<Reports, OperationError> {
             }
             Reply::None => None,
         };
-        Some((node, report?))
+        Some(Report { node, ..report? })
     };
     let mut answers = join_all(members.iter().filter(|node| **node != replica.number).map(ask)).await;
     let (log, mut present) = (replica.log_start.get()..replica.held().end, vec![replica.number]);
-    for (node, report) in answers.iter_mut().flatten() {
-        if replica.absences.stands_still(*node, report.held.end) && report.lags_despite_deletions(&log) {
+    let leader = replica.log.status().borrow().leader;
+    let leader_end = match answers.iter().flatten().find(|report| Some(report.node) == leader) {
+        Some(report) => report.written.unwrap_or(report.held.end),
+        None if leader == Some(replica.number) => written(replica),
+        None => 0,
+    };
+    for report in answers.iter_mut().flatten() {
+        if replica.absences.stands_still(report.node, report.held.end)
+            && report.lags_despite_deletions(&log, leader_end)
+        {
             report.count_as_silent();
         } else {
-            present.push(*node);
+            present.push(report.node);
         }
     }
     replica
@@ -227,11 +258,17 @@ async fn collect(replica: &RaftReplica) -> Result<Reports, OperationError> {
         .record(voters.iter().copied().filter(|node| !present.contains(node)), replica.runtime.now());
     // Last, so that it has the settings of now although this process was paused meanwhile.
     let own = own_report(replica).await?;
-    let (mut of_voters, mut of_learners) = (Vec::new(), Vec::new());
-    let own_if_member = members.contains(&replica.number).then(|| (replica.number, own.clone()));
-    for (node, report) in answers.into_iter().flatten().chain(own_if_member) {
-        if voters.contains(&node) { of_voters.push(report) } else { of_learners.push(report) }
-    }
+    let own_if_member = members.contains(&replica.number).then(|| own.clone());
+    let reports = answers.into_iter().flatten().chain(own_if_member);
+    let (of_voters, of_learners) = reports.partition(|report| voters.contains(&report.node));
     let is_pair = replica.members(|member| !member.is_standby).len() == 2;
-    Ok(Reports { own, of_voters, of_learners, voters: voters.len(), members: members.len(), is_pair })
+    Ok(Reports {
+        own,
+        of_voters,
+        of_learners,
+        voters: voters.len(),
+        members: members.len(),
+        is_pair,
+        leader_end,
+    })
 }

@@ -1,5 +1,6 @@
 //! How far a group deletes, from the reports of its members: rules without I/O.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -13,21 +14,28 @@ const ABSENCE_MAX: Duration = Duration::from_secs(60);
 /// The same once a full disk is about to stop the group: until the next check, at the default interval.
 const ABSENCE_MAX_WHEN_FULL: Duration = Duration::from_millis(9_500);
 
-/// What one member says about its log and its disk. Each position is the start of a segment.
+/// What one member says about its log and its disk. The limits for a deletion are starts of segments.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::raft) struct Report {
+    /// The member that has answered.
+    #[serde(skip)]
+    pub(super) node: u64,
     /// The start of the group's log, as far as it knows.
     pub(super) start: u64,
     /// The part of the log that it has.
     pub(super) held: Range<u64>,
+    /// The end of its log, with the entries that are not committed. Release 0.4.0 does not say.
+    pub(super) written: Option<u64>,
+    /// The end of its last segment, if its disk has no space for another.
+    pub(super) room_until: Option<u64>,
     /// Whether it leads, and so has the group's newest settings.
     pub(super) leads: bool,
     /// Whether its hour or the usage of its disk calls for the deletion of expired segments.
     pub(super) is_due: bool,
     /// Whether its disk is so full that a single broker would delete early, or refuse messages.
     pub(super) is_short: bool,
-    /// Whether its disk has no space for another segment.
+    /// Whether its disk has no space for another segment beside the group's log.
     pub(super) is_full: bool,
     /// The voters that do not answer it or copy nothing, and for how long. Release 0.4.0 does not say.
     pub(super) absences: Option<BTreeMap<u64, Duration>>,
@@ -53,13 +61,20 @@ impl Report {
     }
 
     /// Whether it lacks the end of the group's log, and no deletion in that log would help it.
-    pub(super) fn lags_despite_deletions(&self, log: &Range<u64>) -> bool {
-        self.held.end < log.end && (!self.is_short || self.held.end <= log.start)
+    pub(super) fn lags_despite_deletions(&self, applied: &Range<u64>, leader_end: u64) -> bool {
+        // While nothing commits, only the leader's uncommitted entries show who copies.
+        let lags = self.held.end < applied.end || self.written.is_some_and(|end| end < leader_end);
+        lags && (!self.is_short || self.held.end <= applied.start)
     }
 
     /// Takes away its say in early deletions: the space of a voter that copies nothing keeps no group running.
     pub(super) fn count_as_silent(&mut self) {
-        (self.is_short, self.needed_before, self.absences) = (false, 0, None);
+        (self.is_short, self.needed_before, self.absences, self.room_until) = (false, 0, None, None);
+    }
+
+    /// Whether its disk is too full for the log up to this position.
+    fn lacks_room_for(&self, position: u64) -> bool {
+        self.room_until.is_some_and(|end| end < position)
     }
 }
 
@@ -75,6 +90,8 @@ pub(super) struct Reports {
     pub(super) members: usize,
     /// Whether the group has two members beside its standbys. One whose third replica is rejoining has three.
     pub(super) is_pair: bool,
+    /// The end of the leader's log; 0 if that is not known.
+    pub(super) leader_end: u64,
 }
 
 impl Reports {
@@ -167,6 +184,37 @@ impl Reports {
         HeldBack { before, reach: if is_forced && is_short { u64::MAX } else { before }, is_short }
     }
 
+    fn of_other_voters(&self) -> impl Iterator<Item = &Report> {
+        self.of_voters.iter().filter(|report| report.node != self.own.node)
+    }
+
+    /// How much of this replica's log a majority has stored without it. `known` is the last result: a silent voter keeps its log.
+    pub(super) fn stored_by_others(&self, known: u64) -> u64 {
+        if self.voters < 3 || self.of_other_voters().any(|report| report.held.start > self.start()) {
+            return 0;
+        }
+        // An entry for which this disk has no room was committed by others, and they have the entries before it.
+        if self.of_other_voters().any(|report| self.own.lacks_room_for(report.held.end)) {
+            return known.max(self.own.held.end);
+        }
+        let seen = self.of_majority(|report| if report.node == self.own.node { 0 } else { report.held.end });
+        known.max(seen.min(self.own.held.end))
+    }
+
+    /// Before which position this replica would have to evict its segments, because nothing commits until it has room; else 0.
+    pub(super) fn eviction(&self) -> u64 {
+        let blocked = || self.of_voters.iter().filter(|report| report.lacks_room_for(self.leader_end));
+        let absent = self.own.absences.as_ref().map_or(0, BTreeMap::len);
+        let is_stopped = self.voters.saturating_sub(absent + blocked().count()) <= self.voters / 2;
+        // Only one evicts, or each would count on the other's copy.
+        let first =
+            blocked().min_by_key(|report| (Reverse(report.held.start), report.room_until, report.node));
+        if !is_stopped || first.is_none_or(|report| report.node != self.own.node) {
+            return 0;
+        }
+        self.wanted(false).min(self.of_other_voters().map(|report| report.held.end).max().unwrap_or(0))
+    }
+
     /// Whether a member has some of this part of the log.
     pub(super) fn hold_any_of(&self, part: Range<u64>) -> bool {
         self.all().any(|report| report.held.start.max(part.start) < report.held.end.min(part.end))
@@ -185,7 +233,7 @@ impl Reports {
     /// The first position from which the members that have answered hold the log without a gap, up to this replica's own part.
     pub(super) fn first_held(&self) -> u64 {
         let mut parts: Vec<&Range<u64>> = self.all().map(|report| &report.held).collect();
-        parts.sort_unstable_by_key(|part| std::cmp::Reverse(part.start));
+        parts.sort_unstable_by_key(|part| Reverse(part.start));
         parts.iter().fold(
             self.own.held.start,
             |first, part| if part.end >= first { first.min(part.start) } else { first },
@@ -198,8 +246,11 @@ mod tests {
     use super::*;
 
     const HEALTHY: Report = Report {
+        node: 0,
         start: 0,
         held: 0..1_000,
+        written: Some(1_000),
+        room_until: None,
         leads: false,
         is_due: false,
         is_short: false,
@@ -212,8 +263,18 @@ mod tests {
 
     /// The first one is the replica's own.
     fn of_three(reports: &[Report]) -> Reports {
-        let (own, of_voters) = (reports[0].clone(), reports.to_vec());
-        Reports { own, of_voters, of_learners: Vec::new(), voters: 3, members: 3, is_pair: false }
+        let of_voters =
+            Vec::from_iter((0..).zip(reports).map(|(node, report)| Report { node, ..report.clone() }));
+        let own = reports[0].clone();
+        Reports {
+            own,
+            of_voters,
+            of_learners: Vec::new(),
+            voters: 3,
+            members: 3,
+            is_pair: false,
+            leader_end: 1_001,
+        }
     }
 
     fn short(needed_before: u64) -> Report {
@@ -255,10 +316,14 @@ mod tests {
 
     #[test]
     fn a_voter_that_answers_and_copies_nothing_counts_as_silent() {
-        assert!(HEALTHY.lags_despite_deletions(&(0..1_001)) && !HEALTHY.lags_despite_deletions(&(0..1_000)));
-        assert!(!short(900).lags_despite_deletions(&(0..2_000)), "a deletion lets it continue");
+        assert!(
+            HEALTHY.lags_despite_deletions(&(0..1_001), 0)
+                && HEALTHY.lags_despite_deletions(&(0..500), 1_001)
+        );
+        assert!(!HEALTHY.lags_despite_deletions(&(0..1_000), 1_000));
+        assert!(!short(900).lags_despite_deletions(&(0..2_000), 2_000), "a deletion lets it continue");
         let mut stalled = Report { absences: Some([].into()), ..short(950) };
-        assert!(stalled.lags_despite_deletions(&(1_000..2_000)));
+        assert!(stalled.lags_despite_deletions(&(1_000..2_000), 2_000));
         stalled.count_as_silent();
         for (seconds, other, decided) in [(59, short(900), 0), (60, short(900), 900), (60, HEALTHY, 0)] {
             let own = Report { absences: Some([(2, Duration::from_secs(seconds))].into()), ..HEALTHY };
@@ -285,6 +350,43 @@ mod tests {
         let one_is_full = of_two([HEALTHY, Report { is_full: true, ..short(900) }]);
         assert_eq!(one_is_full.decided(false), 0);
         assert_eq!(Reports { members: 3, is_pair: false, ..one_is_full }.decided(false), 900);
+    }
+
+    fn blocked() -> Report {
+        Report { is_full: true, room_until: Some(1_000), ..short(200) }
+    }
+
+    #[test]
+    fn a_replica_counts_only_on_copies_that_a_majority_of_others_has_stored() {
+        let held = |held| Report { held, ..HEALTHY };
+        for (others, stored) in [
+            (vec![HEALTHY, held(0..700)], 700),
+            (vec![HEALTHY], 300),
+            (vec![held(0..1_001)], 1_000),
+            (vec![held(0..1_001), held(100..1_001)], 0),
+        ] {
+            assert_eq!(of_three(&[vec![blocked()], others].concat()).stored_by_others(300), stored);
+        }
+        assert_eq!(Reports { voters: 2, ..of_three(&[blocked(), HEALTHY]) }.stored_by_others(300), 0);
+    }
+
+    #[test]
+    fn one_full_replica_evicts_and_only_when_nothing_commits_without_it() {
+        let missing =
+            |seconds| Report { absences: Some([(2, Duration::from_secs(seconds))].into()), ..blocked() };
+        for (reports, before) in [
+            (vec![missing(10), HEALTHY], 200),
+            (vec![missing(5), HEALTHY], 0),
+            (vec![missing(10)], 0),
+            (vec![Report { room_until: Some(1_100), ..missing(10) }, HEALTHY], 0),
+            (vec![blocked(), short(200), short(200)], 0),
+            (vec![blocked(), blocked(), HEALTHY], 200),
+            (vec![blocked(), Report { room_until: Some(900), ..blocked() }, HEALTHY], 0),
+        ] {
+            assert_eq!(of_three(&reports).eviction(), before, "{reports:?}");
+        }
+        let both = of_three(&[blocked(), blocked(), HEALTHY]);
+        assert_eq!(Reports { own: both.of_voters[1].clone(), ..both }.eviction(), 0);
     }
 
     #[test]

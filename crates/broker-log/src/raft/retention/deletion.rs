@@ -13,9 +13,14 @@ const RESERVED_SNAPSHOTS: u64 = 3;
 
 /// Returns the number of deleted segments.
 pub(super) async fn delete(replica: &RaftReplica) -> Result<usize, OperationError> {
-    let _deleting = replica.deleting.lock().await;
     let position = replica.log_start.get();
     replica.log.set_expired_before(position);
+    delete_up_to(replica, position).await
+}
+
+/// The same up to any position. Other members do not learn of it as expired.
+pub(super) async fn delete_up_to(replica: &RaftReplica, position: u64) -> Result<usize, OperationError> {
+    let _deleting = replica.deleting.lock().await;
     let position = position.min(replica.store.unread_from());
     let deleted =
         if position > replica.segments.start() { delete_before(replica, position).await } else { Ok(0) };
