@@ -26,19 +26,15 @@ pub(super) struct DiskSize {
 }
 
 impl DiskSize {
-    /// The sizes of three machines, whose stores have up to so many bytes now. The middle one decides what the group keeps. Only the
-    /// outsider's may be too small for that: a majority without disk space may wait (docs/guarantees.md).
-    pub(super) fn draw(dice: &mut Dice, used: u64, outsider: u8) -> [Self; 3] {
+    /// The sizes of three machines, whose stores have up to so many bytes now. The middle one decides what the group keeps. The
+    /// smallest may be too small for that, and fills up.
+    pub(super) fn draw(dice: &mut Dice, used: u64) -> [Self; 3] {
         let total = dice.between(40, 50).max(used / SEGMENT_BYTES * 5 / 4);
         let middle = *dice.pick(&[0, 0, 0, 0, 0, 1, 2, 8]).expect("there are sizes");
         let largest = middle + if dice.chance(70) { total / 3 } else { 0 };
         let mut sizes =
             [0, middle, largest].map(|more| Self { total: total + more, log: SEGMENTS_MIN + more });
-        if sizes[0].holds(sizes[1].log) {
-            dice.shuffle(&mut sizes);
-        } else {
-            sizes.swap(0, usize::from(outsider - 1));
-        }
+        dice.shuffle(&mut sizes);
         sizes
     }
 

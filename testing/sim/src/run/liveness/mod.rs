@@ -80,7 +80,7 @@ impl Liveness {
             injector: Injector::new(cluster, view, &Recorder::in_memory().0, &mut dice),
             canary: Canary::new(view, BULK_BYTES).await?,
             roles: Roles { majority, outsider },
-            sizes: DiskSize::draw(&mut dice, used, outsider),
+            sizes: DiskSize::draw(&mut dice, used),
             dice,
         };
         tracing::info!(plan = ?self, roles = ?phase.roles, sizes = ?phase.sizes, "the liveness phase begins");
