@@ -110,6 +110,7 @@ impl LogOwner for BrokerOwner {
             Recovery::Slave => return self.corrections(store),
             Recovery::PowerCut { allows_gaps: true } => return vec![OffsetTable::leave_gaps(store)],
             Recovery::PowerCut { allows_gaps: false } => return vec![OffsetTable::begin_epoch(store)],
+            Recovery::Succession => return vec![OffsetTable::begin_foreign_epoch(store)],
             Recovery::Copy | Recovery::Restore => true,
             Recovery::Import => self.has_offsets_beyond(store),
             Recovery::Restart => false,

@@ -182,6 +182,59 @@ async fn old_stores_that_return_together_serve_and_both_groups_keep_their_messag
     }
 }
 
+/// Adds ten messages "new" that the consumer group G has not read.
+async fn leave_backlog(trio: &Trio) {
+    let leader = trio.client(trio.leader().await);
+    assert_eq!(leader.pull("G", "TopicA", 0, 0).await.next, 5);
+    sleep(Duration::from_secs(1)).await;
+    send(&leader, 10, "new").await;
+    assert_eq!(leader.commit("G", "TopicA", 0, 5).await, 0);
+    sleep(Duration::from_secs(3)).await;
+}
+
+/// Checks that a member of G gets that backlog, although it has read up to offset 8 of another group's queue.
+async fn assert_backlog_arrives(trio: &Trio) {
+    let consumer = trio.client(routed(trio, NEAR, 0..3).await);
+    consumer.commit("G", "TopicA", 0, 8).await;
+    assert_eq!(new_from(&consumer, "G", 8).await, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_of_the_new_group_skips_no_backlog_of_the_old_stores_that_return() {
+    for is_name_server_late in [false, true] {
+        let (mut trio, _names) = known_group(3, &MemDisk::new()).await;
+        leave_backlog(&trio).await;
+        let old = unmount(&mut trio, 0..3).await;
+        start(&mut trio, 0..3).await;
+        send(&trio.client(routed(&trio, NEAR, 0..3).await), 8, "between").await;
+        stop(&mut trio, 0..3).await;
+        for (number, disk) in old.into_iter().enumerate() {
+            trio.mount(number, disk);
+            if is_name_server_late {
+                trio.memory().cut(host(number), host(NEAR));
+            }
+        }
+        start(&mut trio, 0..3).await;
+        trio.leader().await;
+        (0..3).for_each(|number| trio.memory().mend(host(number), host(NEAR)));
+        assert_backlog_arrives(&trio).await;
+        stop(&mut trio, 0..3).await;
+        start(&mut trio, 0..3).await;
+        assert_backlog_arrives(&trio).await;
+        trio.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_under_the_own_name_moves_no_consumer_back() {
+    let (mut trio, _names) = known_group(3, &MemDisk::new()).await;
+    leave_backlog(&trio).await;
+    stop(&mut trio, 0..3).await;
+    start(&mut trio, 0..3).await;
+    assert_eq!(new_from(&trio.client(routed(&trio, NEAR, 0..3).await), "G", 8).await, 7);
+    trio.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_new_group_serves_and_leaves_the_bucket_of_the_old_one_alone() {
     let (mut trio, bucket) = (Trio::unstarted(&[&TIERED[..], &KEYS].concat()), MemoryBucket::default());

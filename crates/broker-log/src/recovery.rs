@@ -15,6 +15,8 @@ pub enum Recovery {
     Copy,
     /// An operator has declared that the store replaces a later one: it is a backup, or a copy that begins a new group.
     Restore,
+    /// The group takes its broker name from another one, whose offsets consumers may hold.
+    Succession,
     /// A majority of a group has lost entries that were not on its disks yet. Its tables have lost the same entries.
     PowerCut {
         /// Whether every member reads a log in which queues leave a gap.

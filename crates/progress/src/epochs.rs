@@ -25,6 +25,9 @@ pub enum LossChange {
     Restore {
         /// Where the log ended; never 0.
         position: u64,
+        /// Whether consumers may come from another Raft group's log. Earlier releases ignore it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_foreign: bool,
     },
     /// Queues that have not left their gap yet no longer do. Only earlier releases write this.
     GapsEnded,
@@ -78,6 +81,9 @@ pub struct Epochs {
     /// The oldest first. A consumer may have been away during several losses.
     #[serde(default)]
     earlier: Vec<Epoch>,
+    /// Where the log ended when its group last took the broker name from another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    foreign_at: Option<u64>,
 }
 
 impl Epochs {
@@ -96,11 +102,19 @@ impl Epochs {
         self.latest.restored_at
     }
 
+    /// Whether a consumer may name an offset of another group's log, which says nothing about any message of this one.
+    pub fn has_foreign_offsets(&self, log_start: u64) -> bool {
+        self.foreign_at >= Some(log_start)
+    }
+
     /// Applies a change of the log.
     pub fn apply(&mut self, change: LossChange) {
         match change {
             LossChange::PowerCut { position } => self.power_cut_at = position,
-            LossChange::Restore { position } => {
+            LossChange::Restore { position, is_foreign } => {
+                if is_foreign {
+                    self.foreign_at = Some(position);
+                }
                 // Tables from an object store are newer than its log. Every message before that power cut would leave a gap.
                 if self.power_cut_at > position {
                     self.power_cut_at = 0;
@@ -216,13 +230,18 @@ impl NamedOffset<'_> {
         }
     }
 
+    /// The group's offset, unless the consumer keeps its own.
+    pub fn committed(&self) -> Option<i64> {
+        self.stored.filter(|_| !matches!(self.membership, Membership::Broadcasting(_)))
+    }
+
     /// Judges the offset of a consumer that has missed a loss. `end_at_loss` returns where the queue ended then.
     pub fn judge<E>(
         &self,
         seen: Seen,
         end_at_loss: impl FnOnce() -> Result<i64, E>,
     ) -> Result<Provenance, E> {
-        let (owner, is_broadcast) = (self.owner(), matches!(self.membership, Membership::Broadcasting(_)));
+        let owner = self.owner();
         match seen {
             Seen::Pulled { next } if self.is_commit && self.offset > next => {}
             Seen::Pulled { .. } if owner.is_none() => return Ok(Provenance::Trusted),
@@ -235,7 +254,7 @@ impl NamedOffset<'_> {
         }
         let end = end_at_loss()?;
         // A stored offset beyond that end was reached in the present log, by pops or by a tool.
-        let stored = self.stored.filter(|_| !is_broadcast).unwrap_or(end);
+        let stored = self.committed().unwrap_or(end);
         Ok(if self.offset <= end.max(stored) {
             Provenance::Unrecorded(owner)
         } else {

@@ -12,7 +12,7 @@ fn verified(consumer: &str) -> LossChange {
 fn a_consumer_is_judged_by_the_first_loss_that_it_has_missed() {
     let mut state = Epochs::default();
     for number in 1..=5 {
-        state.apply(LossChange::Restore { position: number * 100 });
+        state.apply(LossChange::Restore { position: number * 100, is_foreign: false });
         state.apply(verified(&format!("c{number}")));
     }
     let missed = |consumer, log_start| state.first_missed(Some(consumer), "T", 0, log_start);
@@ -34,7 +34,7 @@ fn a_restore_forgets_a_power_cut_beyond_its_log() {
     for (restored_at, left) in [(60, 0), (80, 70)] {
         let mut state = Epochs::default();
         state.apply(LossChange::PowerCut { position: 70 });
-        state.apply(LossChange::Restore { position: restored_at });
+        state.apply(LossChange::Restore { position: restored_at, is_foreign: false });
         assert_eq!(state.power_cut_at, left);
     }
 }
@@ -164,7 +164,7 @@ proptest! {
                 Step::Restore(which) => {
                     backups.truncate(which.index(backups.len()) + 1);
                     broker = backups.last().unwrap().clone();
-                    broker.epochs.apply(LossChange::Restore { position: broker.messages.len() as u64 + 1 });
+                    broker.epochs.apply(LossChange::Restore { position: broker.messages.len() as u64 + 1, is_foreign: false });
                     clients.iter_mut().for_each(|client| client.is_known = false);
                     restores += 1;
                 }

@@ -18,6 +18,8 @@ pub struct Claim {
     pub committed: Option<Mark>,
     /// Of a leader: the committed index when it began to lead. New entries do not make up for missing ones.
     pub began: u64,
+    /// Whether it would take the offsets of another group's consumers for its own. Then it does not get that group's name yet.
+    pub lacks_epoch: bool,
 }
 
 /// What a name server keeps for a broker name.
@@ -84,7 +86,8 @@ impl KnownGroup {
     pub fn judge(&self, claim: &Claim) -> Verdict {
         let (known, claimed) = (self.identity, claim.identity);
         if self.is_another(claimed) {
-            return if self.is_challenged_by(claim) && self.yields_to(claimed) {
+            let is_early = claim.lacks_epoch && self.is_unrelated_to(claimed);
+            return if !is_early && self.is_challenged_by(claim) && self.yields_to(claimed) {
                 Verdict::Replaces
             } else {
                 Verdict::Refused(Objection::AnotherGroup { known, claimed })
@@ -120,6 +123,11 @@ impl KnownGroup {
         self.identity.differs_from(identity) || self.is_restored_as(identity)
     }
 
+    /// Whether the identity is that of another group which no operator has put in this one's place.
+    pub fn is_unrelated_to(&self, identity: GroupIdentity) -> bool {
+        self.identity.differs_from(identity) && !self.is_restored_as(identity)
+    }
+
     /// Whether the identity began with a restore or an import that came after this group's generation.
     pub fn is_restored_as(&self, identity: GroupIdentity) -> bool {
         identity.restored_in > self.identity.generation
@@ -131,7 +139,7 @@ impl KnownGroup {
     }
 
     /// Whether another group gets the name once it has a leader. A restore beside any running replica is a drill.
-    fn yields_to(&self, other: GroupIdentity) -> bool {
+    pub fn yields_to(&self, other: GroupIdentity) -> bool {
         let is_drill = self.is_running && self.is_restored_as(other);
         !self.has_leader && !self.is_defended && !is_drill && other.generation >= self.identity.generation
     }
@@ -215,7 +223,7 @@ mod tests {
     }
 
     fn leader(identity: GroupIdentity, term: u64, index: u64) -> Claim {
-        Claim { identity, committed: Some(Mark { term, index }), began: index }
+        Claim { identity, committed: Some(Mark { term, index }), began: index, lacks_epoch: false }
     }
 
     fn known(claim: Claim) -> KnownGroup {
@@ -248,6 +256,7 @@ mod tests {
             assert_eq!(before.judge(&claim), Verdict::Replaces);
             assert_eq!(before.after(&claim), known(claim));
             assert!(before.objection(&Claim { committed: None, ..claim }).is_some());
+            assert!(before.objection(&Claim { lacks_epoch: true, ..claim }).is_some());
             assert!(KnownGroup { is_defended: true, ..before }.objection(&claim).is_some());
         }
         assert!(known(old).objection(&leader(group(3), 9, 99)).is_some());

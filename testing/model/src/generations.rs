@@ -159,7 +159,7 @@ impl Generations {
         }
         let store = Store { entries: own.entries + 1, ..own };
         let committed = Some(Mark { term: 1, index: store.entries.into() });
-        let claim = Claim { identity: own.identity, committed, began: 0 };
+        let claim = Claim { identity: own.identity, committed, ..Claim::default() };
         let all = state.known.as_slice();
         let is_suspended = KnownGroup::suspension(all, &claim).is_some()
             || (own.entries == 0 && KnownGroup::keep_out(all, own.identity));
@@ -251,7 +251,8 @@ impl Generations {
         let mut state = State { known: Some(before), groups: state.groups, ..State::default() };
         let serves =
             self.found(&mut state, [true; 3]).and_then(|()| self.acknowledge(&mut state, 0, 1)).is_some();
-        let returning = Claim { identity: before.identity, committed: Some(before.committed), began: 0 };
+        let returning =
+            Claim { identity: before.identity, committed: Some(before.committed), ..Claim::default() };
         serves
             && state.acknowledged[0].has_name
             && state.known.is_some_and(|known| known.objection(&returning).is_none())

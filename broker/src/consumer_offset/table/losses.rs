@@ -38,6 +38,10 @@ impl Losses {
         self.state.read().first_missed(consumer, topic, queue, log_start)
     }
 
+    pub(super) fn has_foreign_offsets(&self, log_start: u64) -> bool {
+        self.state.read().has_foreign_offsets(log_start)
+    }
+
     pub(super) fn snapshot(&self) -> Epochs {
         self.state.read().clone()
     }
@@ -66,7 +70,12 @@ pub(super) fn end_at_loss(
 impl OffsetTable {
     /// The change after which the offsets beyond the store's present end are assigned again.
     pub(crate) fn begin_epoch(store: &MessageStore) -> Change {
-        loss_change(LossChange::Restore { position: store.applied().max(EMPTY_LOG) })
+        loss_change(LossChange::Restore { position: store.applied().max(EMPTY_LOG), is_foreign: false })
+    }
+
+    /// The same when consumers may come from another group's log. Then no offset beyond a stored one counts.
+    pub(crate) fn begin_foreign_epoch(store: &MessageStore) -> Change {
+        loss_change(LossChange::Restore { position: store.applied().max(EMPTY_LOG), is_foreign: true })
     }
 
     /// Has each queue leave a gap before its next message. Returns the change that tells later leaders.
@@ -115,8 +124,10 @@ mod tests {
         enum Earlier {
             Commit { commits: Vec<()> },
         }
-        let read: Earlier =
-            serde_json::from_slice(&loss_change(LossChange::Restore { position: 9 }).bytes).unwrap();
+        let read: Earlier = serde_json::from_slice(
+            &loss_change(LossChange::Restore { position: 9, is_foreign: false }).bytes,
+        )
+        .unwrap();
         assert_eq!(read, Earlier::Commit { commits: Vec::new() });
     }
 }

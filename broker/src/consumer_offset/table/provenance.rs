@@ -205,7 +205,10 @@ impl OffsetTable {
             let seen = readers.seen(consumer, &named);
             if is_commit && readers.is_old_commit(consumer, offset, seen) { Seen::Nothing } else { seen }
         };
-        let provenance = named.judge(seen, || end_at_loss(store, topic, queue, position).map(signed))?;
+        let provenance = named.judge(seen, || match named.committed() {
+            Some(committed) if self.losses.has_foreign_offsets(store.commit_log_min()) => Ok(committed),
+            _ => end_at_loss(store, topic, queue, position).map(signed),
+        })?;
         if let Provenance::Lost(_) = provenance {
             self.readers(restored_at).note_lost(consumer, offset);
         }

@@ -44,11 +44,18 @@ impl RaftReplica {
     }
 
     pub(super) fn claim_at(&self, status: &Status) -> Option<Claim> {
-        let Prepared { term, began, .. } = *self.prepared.lock();
+        let Prepared { term, began, is_new, epoch_begun, .. } = *self.prepared.lock();
         let leads = status.ready && term == status.term;
         let committed = status.committed.filter(|_| leads).map(|index| Mark { term: status.term, index });
         let identity = self.group_identity();
-        (identity.id != 0 || !status.peers.is_empty()).then_some(Claim { identity, committed, began })
+        // A new group has recorded a loss before it drew its id.
+        let lacks_epoch = !is_new && epoch_begun != Some(status.term);
+        (identity.id != 0 || !status.peers.is_empty()).then_some(Claim {
+            identity,
+            committed,
+            began,
+            lacks_epoch,
+        })
     }
 
     /// Gives a store that was imported or restored on purpose an identity that replaces a lost group of its name.

@@ -59,6 +59,38 @@ impl RaftReplica {
         count > 0
     }
 
+    /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/adr/0077).
+    /// Keeps `held` until that is in force, and returns whether it has proposed one.
+    pub(super) fn prepare_succession(self: &Arc<Self>, term: u64, held: impl Send + 'static) -> bool {
+        // Stores that return at the same addresses get those consumers before they get the name.
+        let has_returned = self.log.loss().is_some()
+            && self.predecessor().is_some_and(|other| other.is_unrelated_to(self.group_identity()));
+        let due = (has_returned || self.is_offered_name()).then_some(term);
+        let mut prepared = self.prepared.lock();
+        if std::mem::replace(&mut prepared.epoch_proposed, due) == due {
+            return false;
+        }
+        prepared.epoch_begun = None;
+        drop(prepared);
+        if due.is_none() {
+            return false;
+        }
+        tracing::warn!("another group has had this broker name; its consumers will be moved back");
+        let replica = Arc::downgrade(self);
+        let done = move |outcome: Result<(), LogError>| {
+            if let Some(replica) = replica.upgrade() {
+                let mut prepared = replica.prepared.lock();
+                if prepared.epoch_proposed == due {
+                    let begun = outcome.ok().and(due);
+                    (prepared.epoch_proposed, prepared.epoch_begun) = (begun, begun);
+                }
+            }
+            drop(held);
+        };
+        self.propose(&self.owner.reconcile(&self.store, Recovery::Succession), Box::new(done));
+        true
+    }
+
     /// Forgets a loss that another replica has responded to.
     pub(super) fn forget_settled_loss(&self, now: Instant) {
         let is_settled = |since| now.saturating_duration_since(since) >= FOLLOWED_FOR;

@@ -97,6 +97,16 @@ impl RaftReplica {
         all().max_by_key(|known| known.identity.generation).copied().filter(|_| is_unknown)
     }
 
+    /// Whether a name server is about to give this group the name of an unrelated one.
+    pub(super) fn is_offered_name(&self) -> bool {
+        let (heard, identity) = (self.name_servers.heard.lock(), self.group_identity());
+        heard.known.iter().chain(&heard.forgotten).any(|(name_server, known)| {
+            known.is_unrelated_to(identity)
+                && (known.is_forgotten || known.yields_to(identity))
+                && !heard.silent_since.contains_key(name_server)
+        })
+    }
+
     fn tell_log(&self, heard: &mut Heard) {
         let witness = self.witness(heard);
         if std::mem::replace(&mut heard.witness, witness) != witness {

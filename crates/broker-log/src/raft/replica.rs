@@ -88,6 +88,10 @@ pub(super) struct Prepared {
     pub(super) loss_term: u64,
     /// Whether the group has not served since it was founded or restored.
     pub(super) is_new: bool,
+    /// While the name passes to this group: the term in which it has proposed an epoch for that.
+    pub(super) epoch_proposed: Option<u64>,
+    /// The same once that epoch is in force.
+    pub(super) epoch_begun: Option<u64>,
 }
 
 /// How often a replica gave the lead away, by reason.

@@ -212,6 +212,9 @@ impl Watcher {
             log_leadership(&after);
         }
         drop(taking_over);
+        if let Leadership::Leads { term } = after {
+            replica.prepare_succession(term, ());
+        }
         replica.forget_settled_loss(now);
         if acts.contains(&Act::Register) {
             replica.owner.topics_changed();
@@ -241,6 +244,7 @@ impl Watcher {
         replica.owner.begins_to_lead(&replica.store, replica.first_unanswered());
         let (state, owner) = (Arc::clone(&replica.state), Arc::clone(&replica.owner));
         let ready = Arc::new(Ready { state, owner, term });
+        let is_successor = replica.prepare_succession(term, Arc::clone(&ready));
         let has_loss = replica.respond_to_loss(Arc::clone(&ready));
         let is_first = replica.addresses.is_empty();
         let identity = replica.group_identity();
@@ -257,7 +261,7 @@ impl Watcher {
         if !founding.is_empty() {
             self.propose(&founding, Some(Arc::clone(&ready)));
         }
-        TakingOver { is_incomplete: is_incomplete || has_loss, _ready: ready }
+        TakingOver { is_incomplete: is_incomplete || has_loss || is_successor, _ready: ready }
     }
 
     fn propose(&self, changes: &[Change], ready: Option<Arc<Ready>>) {
