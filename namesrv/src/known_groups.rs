@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::route_table::{ADDRESSES_MAX, MASTER_ID, RouteTable};
 
-/// How many refused groups are remembered for a broker name.
+/// How many refused groups, and how many former ones, are remembered for a broker name.
 const RIVALS_MAX: usize = 64;
 
 /// The groups by broker name, which is also the form of the file.
@@ -30,6 +30,9 @@ struct Entry {
     replicas: BTreeMap<String, Replica>,
     #[serde(default, rename = "outlived")]
     rivals: Rivals,
+    /// The ids of the groups that have had the name, the latest first. They hold messages that were sent to it, so none is barred.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<u64>,
 }
 
 /// What a replica has said since the name server's start. The file has only its address.
@@ -112,7 +115,10 @@ impl KnownGroups {
             verdict @ Verdict::Refused(Objection::AnotherGroup { .. }) if known.is_challenged_by(&claim) => {
                 let key = entry.rival_key(claim.identity);
                 let Rivals { recent, barred } = &mut entry.rivals;
-                if recent.len() + barred.len() < RIVALS_MAX && !barred.contains(&key) {
+                if recent.len() + barred.len() < RIVALS_MAX
+                    && !barred.contains(&key)
+                    && !entry.former.contains(&key)
+                {
                     recent.insert(key);
                 }
                 verdict
@@ -146,6 +152,10 @@ impl KnownGroups {
         if verdict == Verdict::Replaces {
             entry.replicas.clear();
             entry.rivals.recent.clear();
+            if entry.record().is_unrelated_to(claim.identity) {
+                entry.former.insert(0, entry.identity.id);
+                entry.former.truncate(RIVALS_MAX);
+            }
         }
         if counts {
             KnownGroup { identity: entry.identity, committed: entry.committed, .. } =

@@ -273,6 +273,46 @@ async fn a_new_group_beside_the_one_that_has_the_name_does_not_serve_even_while_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_group_gets_its_routes_back_when_the_one_that_took_them_stops() {
+    for was_stopped in [true, false] {
+        let disk = MemDisk::new();
+        let (mut trio, names) = known_group(3, &disk).await;
+        leave_backlog(&trio).await;
+        if was_stopped {
+            stop(&mut trio, 0..3).await;
+        } else {
+            (0..3).for_each(|number| trio.memory().cut(host(number), host(NEAR)));
+            // Until their registrations have expired.
+            sleep(Duration::from_secs(140)).await;
+        }
+        start_test_system(&mut trio).await;
+        send(&trio.client(routed(&trio, NEAR, 3..4).await), 8, "between").await;
+        sleep(Duration::from_secs(3)).await;
+        names.stop().await;
+        sleep(Duration::from_secs(1)).await;
+        let _names = name_server(&trio, NEAR, &disk);
+        (0..3).for_each(|number| trio.memory().mend(host(number), host(NEAR)));
+        if was_stopped {
+            start(&mut trio, 0..3).await;
+        }
+        sleep(ALL_HAVE_ASKED * 2).await;
+        routed(&trio, NEAR, 3..4).await;
+
+        trio.stop_one(3).await;
+        let began = Instant::now();
+        routed(&trio, NEAR, 0..3).await;
+        assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
+        assert_backlog_arrives(&trio).await;
+        trio.set("dLegerPeers", "n3-10.0.0.4:40911");
+        trio.start_again(3).await;
+        sleep(ALL_HAVE_ASKED).await;
+        trio.stop_one(routed(&trio, NEAR, 0..3).await).await;
+        routed(&trio, NEAR, 0..3).await;
+        trio.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_serves_and_fails_over_while_its_only_name_server_knows_another_one() {
     let (mut trio, names) = known_group(3, &MemDisk::new()).await;
     stop(&mut trio, 0..3).await;
