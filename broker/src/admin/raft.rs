@@ -101,8 +101,13 @@ async fn update_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
 /// RAFT_REMOVE_REPLICA.
 async fn remove_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
     let header: RaftRemoveReplicaRequestHeader = request.header()?;
-    replica(&parts)?.remove_replica(number(&header.node)?).await?;
-    Ok(success())
+    if replica(&parts)?.remove_replica(number(&header.node)?).await? {
+        return Ok(success());
+    }
+    Ok(success().with_remark(format!(
+        "That was its old store: {} has just rejoined with another one, and stays a member. To remove that too, repeat the command.",
+        header.node
+    )))
 }
 
 /// RAFT_TRANSFER_LEADER. A group without a preferred leader moves to the zone of the target, once that leads.

@@ -161,10 +161,10 @@ impl Probe {
         self.ask(self.cluster.broker(member), request).await.is_some_and(|answer| answer.code == 0)
     }
 
-    /// Asks the leader to remove a replica.
+    /// Asks the leader to remove a replica, twice: one that has just rejoined stays after the first request.
     pub async fn remove_replica(&self, leader: Member, gone: &str) -> bool {
-        let request = RemotingCommand::request(RequestCode::RaftRemoveReplica);
-        self.command(leader, request.with_ext("node", gone)).await
+        let request = RemotingCommand::request(RequestCode::RaftRemoveReplica).with_ext("node", gone);
+        self.command(leader, request.clone()).await && self.command(leader, request).await
     }
 
     /// Asks the leader to add a replica, which it reaches at this address.

@@ -112,7 +112,16 @@ pub(crate) const REMOVE_REPLICA: Command = Command {
         let [group, node] = ["b", "i"].map(|option| call.given.need(option));
         let header = RaftRemoveReplicaRequestHeader { node: node.into() };
         let request = RemotingCommand::request_with(RequestCode::RaftRemoveReplica, &header);
-        send(call, To::Broker, request, format!("replica {node} removed from the group of {group}."))
+        let done = format!("replica {node} removed from the group of {group}.");
+        Box::pin(async move {
+            let (session, given) = (call.session, call.given);
+            let answer = session.ask(given.need("b"), request).await?;
+            writeln!(call.out, "{done}")?;
+            if let Some(remark) = answer.remark.filter(|remark| !remark.is_empty()) {
+                writeln!(call.out, "{remark}")?;
+            }
+            Ok(())
+        })
     },
 };
 
