@@ -6,6 +6,7 @@ use protocol::body::{Body, RaftStatusBody};
 use protocol::header::{RaftAddReplicaRequestHeader, RaftRemoveReplicaRequestHeader};
 use protocol::{RemotingCommand, RequestCode};
 
+use crate::rejoining::until_back;
 use crate::support::{send_request, until_asked};
 use crate::trio::{Trio, host};
 
@@ -73,13 +74,17 @@ async fn an_upgraded_group_keeps_its_version_until_every_member_reads_the_next_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_does_not_read_the_version_of_its_group_neither_starts_nor_is_added() {
+async fn a_member_with_a_late_hold_serves_and_a_new_replica_with_one_is_not_added() {
     let mut trio = Trio::start(&[]).await;
     until_asked("it has the latest version", async || version(&trio, 2).await == LATEST).await;
     trio.stop_one(2).await;
     trio.set(HOLD, "1");
-    let error = trio.try_start_from(2, &trio.properties(2)).await.err().expect("refused").to_string();
-    assert!(error.contains("the group has version 6 already"), "{error}");
+    trio.start_again(2).await;
+    until_back(&trio, 2).await;
+    trio.hand_over_to(2).await;
+    trio.client(2).send("TopicA", 0, "it serves", "").await;
+    assert_eq!(version(&trio, 2).await, LATEST);
+    trio.stop_one(2).await;
     let leader = trio.client(trio.leader().await);
     let remove = RaftRemoveReplicaRequestHeader { node: "n2".into() };
     assert_eq!(leader.ask(RequestCode::RaftRemoveReplica, &remove).await.code, 0);

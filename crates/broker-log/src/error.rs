@@ -173,11 +173,6 @@ pub enum ReplicaError {
 
     // versions and members
     #[error(
-        "raftGroupVersionMax is {held}, but the group has version {version} already, and this setting does not lower it: remove \
-         raftGroupVersionMax from the configuration"
-    )]
-    HoldTooLate { held: GroupVersion, version: GroupVersion },
-    #[error(
         "the group stays at version {stays}: every member must answer. Start or remove the one that does not: {source}"
     )]
     UpgradeUnanswered { stays: GroupVersion, source: Arc<GroupError> },

@@ -91,8 +91,8 @@ impl RaftReplica {
             replica.begin_with_replacement();
         }
 
-        // These need the answers of the peers, and the tables.
-        if let Err(error) = replica.check_place().await.and_then(|()| replica.check_hold()) {
+        replica.warn_of_late_hold();
+        if let Err(error) = replica.check_place().await {
             replica.close().await?;
             return Err(error);
         }

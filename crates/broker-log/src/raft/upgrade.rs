@@ -41,13 +41,15 @@ impl RaftReplica {
         Ok(self.set_version(latest, vec![VersionTable::raise(latest)]).await?)
     }
 
-    /// Refuses to run with a hold that comes too late: the operator would rely on a rollback that is no longer possible.
-    pub(super) fn check_hold(&self) -> Result<(), OperationError> {
+    /// Warns of a hold that comes too late: the operator may rely on a rollback that is no longer possible.
+    pub(super) fn warn_of_late_hold(&self) {
         let (version, held) = (self.group_version(), version_max(&self.config.get().raft));
-        if version <= held {
-            return Ok(());
+        if version > held {
+            tracing::warn!(
+                "raftGroupVersionMax is {held}, but the group has version {version} already, and cannot go back. Remove that key: with \
+                 it, this replica would not rejoin with an empty store"
+            );
         }
-        Err(ReplicaError::HoldTooLate { held, version }.into())
     }
 
     /// Adds a member, unless it cannot read the log.
