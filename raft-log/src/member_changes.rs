@@ -52,16 +52,6 @@ impl RaftLog {
         }))
     }
 
-    /// Makes exactly these members the voters, through a joint configuration; they must be members already. Every other member
-    /// leaves the group, except the standbys.
-    pub fn change_membership(&self, voters: BTreeSet<u64>) -> BoxFuture<'_, Result<(), GroupError>> {
-        Box::pin(self.change_members(move |wanted| {
-            wanted.nodes.retain(|node, member| member.is_standby || voters.contains(node));
-            wanted.voters = voters;
-            Ok(())
-        }))
-    }
-
     /// How far this node is behind its group. Until it has caught up for the first time, that is the age of its last entry.
     pub fn lag(&self) -> Lag {
         let (replica, now) = (&self.replica, self.replica.runtime.now());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raft_log::{Bootstrap, FlushMode, GroupError, LogError, NewGroup, begin_new_group};
 
 use crate::group::{Group, Shape};
-use crate::{change_voters, numbers};
+use crate::numbers;
 
 async fn form(group: &Group, first: u64) -> Result<(), GroupError> {
     group.replicas[&first].log().initialize(group.addresses(), Bootstrap::Majority).await
@@ -132,7 +132,7 @@ async fn one_store_begins_a_new_group_with_all_that_it_holds_and_what_is_left_of
             let address = group.replicas[&node].address.clone();
             group.replicas[&1].log().add_learner(node, &address).await.unwrap();
         }
-        change_voters(&group, [1, 2, 3].into()).await;
+        group.voters_are(&[1, 2, 3]).await;
         group.converge().await;
         group.assert_identical();
         group.outlive_the_leader(250, 50, 500).await;

@@ -106,7 +106,7 @@ async fn a_learner_catches_up_gets_a_vote_and_another_member_leaves() {
     let leader = group.leader().await;
     let leaving = (1..=3).find(|node| *node != leader).unwrap();
     let voters: BTreeSet<u64> = (1..=4).filter(|node| *node != leaving).collect();
-    change_voters(&group, voters.clone()).await;
+    remove(&group, leaving).await;
     group.replicas.get_mut(&leaving).unwrap().kill();
     group.write_many(300, 100, 400).await;
     group.converge().await;
@@ -124,25 +124,23 @@ async fn a_learner_catches_up_gets_a_vote_and_another_member_leaves() {
     assert_eq!(members, voters);
 }
 
-/// Changes the voters as an operator does: a leader whose lease ran out for a moment refuses, and gets the request again.
-async fn change_voters(group: &Group, voters: BTreeSet<u64>) {
+/// Removes a member as an operator does: a leader whose lease ran out for a moment refuses, and gets the request again.
+async fn remove(group: &Group, node: u64) {
     let deadline = std::time::Instant::now() + group::TIMEOUT;
-    while let Err(error) = group.leading().await.log().change_membership(voters.clone()).await {
+    while let Err(error) = group.leading().await.log().remove_member(node).await {
         assert!(std::time::Instant::now() < deadline, "{error}");
     }
 }
 
 /// Removes a wiped node from the group and adds it again, as an operator does: its earlier vote is worth nothing.
 async fn readmit(group: &Group, node: u64) {
-    let others: BTreeSet<u64> = group.replicas.keys().copied().filter(|other| *other != node).collect();
-    let everybody = group.replicas.keys().copied().collect();
     let address = group.replicas[&node].address.clone();
-    change_voters(group, others).await;
+    remove(group, node).await;
     let deadline = std::time::Instant::now() + group::TIMEOUT;
     while let Err(error) = group.leading().await.log().add_learner(node, &address).await {
         assert!(std::time::Instant::now() < deadline, "{error}");
     }
-    change_voters(group, everybody).await;
+    group.voters_are(&Vec::from_iter(group.replicas.keys().copied())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
