@@ -16,6 +16,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use crate::consensus::async_runtime::spawn;
+use crate::consensus::catch_up_read_ahead::read_ahead;
 use crate::consensus::catch_up_throttle::{CatchUpThrottle, Turn};
 use crate::consensus::flush_callbacks::FlushCallbacks;
 use crate::consensus::types::{LogEntry, LogId, Payload, RaftVote, Types};
@@ -301,6 +302,7 @@ impl RaftLogReader<Types> for LogReader {
                 bytes_max
             }
         };
+        read_ahead(&self.replica.runtime, self.replica.log.segments(), log_end - behind..log_end).await;
         let end = if self.replica.is_only_voter() { end.min(self.durable_end().await?) } else { end };
         // The follower may have rejected these entries because they are damaged. It would do so again.
         if start < self.sent_end {
