@@ -35,7 +35,6 @@ class Traffic:
     read_bytes: int = 0
     writes: int = 0
     written_bytes: int = 0
-    flushes: int = 0
 
 
 def device_of(store: Path) -> str:
@@ -51,7 +50,11 @@ def mount(cluster: Cluster, count: int, read_ahead_kib: int = 128) -> None:
         output_of("mkfs.ext4", "-q", "-E", "lazy_itable_init=0", image, "20G")
         output_of("mount", "-o", "loop", image, store)
         cluster.stack.callback(output_of, "umount", store)
-        Path(f"/sys/dev/block/{device_of(store)}/queue/read_ahead_kb").write_text(str(read_ahead_kib))
+        queue = Path(f"/sys/dev/block/{device_of(store)}/queue")
+        (queue / "read_ahead_kb").write_text(str(read_ahead_kib))
+        # The cgroup counts a flush as a write. Then 2,000 synced sends a second would exceed the limit alone.
+        (queue / "write_cache").write_text("write through")
+        cluster.stack.callback((queue / "write_cache").write_text, "write back")
 
 
 @contextmanager
@@ -79,9 +82,9 @@ def traffic_of(broker: Server) -> Iterator[Traffic]:
     traffic, before, begin = Traffic(), file.read_text().split(), time.monotonic()
     yield traffic
     traffic.seconds = time.monotonic() - begin
-    # Source: Linux `Documentation/block/stat.rst`. A flush also counts as a write.
+    # Source: Linux `Documentation/block/stat.rst`.
     grown = [int(now) - int(then) for now, then in zip(file.read_text().split(), before, strict=True)]
-    traffic.reads, traffic.writes, traffic.flushes = grown[0], grown[4] - grown[15], grown[15]
+    traffic.reads, traffic.writes = grown[0], grown[4]
     traffic.read_bytes, traffic.written_bytes = grown[2] * SECTOR_BYTES, grown[6] * SECTOR_BYTES
 
 

@@ -148,8 +148,7 @@ def writes(run: Run) -> Iterator[Cell]:
                 output_of("sync", "--file-system", leader.directory / "store")
             written = traffic.written_bytes / run.seconds
             yield from row(WRITES, f"{rate:,} msg/s offered", {
-                "msg/s": outcome.rate, "writes/s": traffic.writes / run.seconds,
-                "flushes/s": traffic.flushes / run.seconds, "MiB/s": written / MIB,
+                "msg/s": outcome.rate, "writes/s": traffic.writes / run.seconds, "MiB/s": written / MIB,
                 "times the bodies": written / (outcome.rate * 1024), "p99, ms": outcome.send["p99"]})
 
 
