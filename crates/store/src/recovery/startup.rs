@@ -325,7 +325,9 @@ pub(crate) fn is_true(
     if unit.end() > segments.end() || u64::from(unit.bytes) > inside {
         return Ok(false);
     }
-    let bytes = match segments.read(unit.physical_offset, unit.bytes as usize) {
+    let (position, len) = (unit.physical_offset, unit.bytes as usize);
+    let cached = segments.read_cached(position, len).transpose();
+    let bytes = match cached.unwrap_or_else(|| segments.read_exactly(position, len)) {
         Err(error) if error.is_unreadable() => return Ok(true),
         read => read?,
     };

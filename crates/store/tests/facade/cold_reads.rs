@@ -118,7 +118,13 @@ async fn a_sparse_read_asks_the_disk_for_little_more_than_the_pages_of_its_recor
             assert_eq!(backlog.store.message_at(*at).unwrap().unwrap()[..], record[..]);
         }
     });
-    assert!(pulls.max(2 * lookups) <= floor * 3 / 2);
+    // The delivery of delayed messages asks this before each read.
+    let positions = backlog.cost_of(|| {
+        for (offset, (at, _)) in (0..).zip(&backlog.sent) {
+            assert_eq!(backlog.store.queue_positions().needed_from("T", 7, offset), *at);
+        }
+    });
+    assert!(pulls.max(2 * lookups).max(positions) <= floor * 3 / 2);
     // A read that has left its bytes in the page cache makes the next one cheaper.
     let scrub = || drop(backlog.segments.read_once(0, 8 << 20).unwrap());
     let both = backlog.cost_of(|| (0..2).for_each(|_| scrub()));
