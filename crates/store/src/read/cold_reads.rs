@@ -39,6 +39,8 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(2);
 pub(crate) struct ColdReads {
     /// By a hash of the queue's name.
     readers: BTreeMap<u64, Reader>,
+    /// By the number of a page: the first reader with a request that ends in it.
+    first_readers: BTreeMap<u64, u64>,
     /// By the number of a part: the pages that lookups have wanted.
     lookups: BTreeMap<u64, BTreeSet<u64>>,
     /// The numbers of the parts that were asked for whole.
@@ -55,9 +57,14 @@ struct Reader {
 }
 
 impl ColdReads {
+    /// How many of a reader's requests reach the disk. The queues of a topic that is written in bursts share their pages.
+    fn count_own(&mut self, name: u64, requests: &[Range<u64>]) -> usize {
+        let pages = requests.iter().map(|request| request.end.div_ceil(PAGE_BYTES));
+        pages.filter(|page| *self.first_readers.entry(*page).or_insert(name) == name).count()
+    }
+
     /// Notes a reader. Returns whether whole parts serve it and those near it sooner than their own requests would.
     fn add_reader(&mut self, name: u64, reader: Reader) -> bool {
-        self.expire(reader.seen_at);
         self.readers.insert(name, reader);
         let near =
             self.readers.values().filter(|other| other.position.abs_diff(reader.position) <= NEAR_BYTES);
@@ -80,6 +87,7 @@ impl ColdReads {
         if self.expires_at.is_none_or(|at| at <= now) {
             self.expires_at = Some(now + REMEMBERED_FOR);
             self.readers.retain(|_, reader| now < reader.seen_at + REMEMBERED_FOR);
+            self.first_readers.clear();
             self.lookups.clear();
             self.whole.clear();
         }
@@ -138,13 +146,14 @@ impl StoreState {
     fn has_many_readers(&self, queue: &ConsumeQueue, requests: &[Range<u64>]) -> bool {
         let [first, .., last] = requests else { return false };
         let parts = last.start.saturating_sub(first.start).max(PART_BYTES) as f64 / PART_BYTES as f64;
-        let requests_per_part = (requests.len() - 1) as f64 / parts;
         let name = queue
             .topic()
             .bytes()
             .fold(u64::from(queue.queue_id()), |hash, byte| runtime::mix(hash) ^ u64::from(byte));
-        let reader = Reader { position: first.start, requests_per_part, seen_at: self.now() };
-        self.cold_reads.lock().add_reader(name, reader)
+        let (mut reads, seen_at) = (self.cold_reads.lock(), self.now());
+        reads.expire(seen_at);
+        let requests_per_part = reads.count_own(name, &requests[1..]) as f64 / parts;
+        reads.add_reader(name, Reader { position: first.start, requests_per_part, seen_at })
     }
 
     fn ask_whole(&self, part: u64) {
@@ -203,6 +212,14 @@ mod tests {
     }
 
     #[test]
+    fn readers_that_share_their_pages_count_once() {
+        let mut reads = ColdReads::default();
+        let mut count =
+            |name, at: u64| reads.count_own(name, &[at, at + PART_BYTES].map(|start| start..start + 200));
+        assert_eq!([count(1, 0), count(2, 200), count(3, PAGE_BYTES), count(1, 0)], [2, 0, 2, 2]);
+    }
+
+    #[test]
     fn parts_are_read_whole_only_while_many_readers_nearby_want_much_of_them() {
         let began = Instant::now();
         for (others, requests_per_part, position, seconds, is_whole) in [
@@ -218,6 +235,7 @@ mod tests {
                 reads.add_reader(name, other);
             }
             let reader = Reader { position, seen_at: began + Duration::from_secs(seconds), ..other };
+            reads.expire(reader.seen_at);
             assert_eq!(reads.add_reader(others, reader), is_whole, "{others} beside {reader:?}");
         }
     }
