@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use runtime::Wake;
 
 use crate::error::BrokerError;
-use crate::log::{LogError, OnAppended, on_appended};
+use crate::log::{LogError, OnAppended, on_appended, on_appended_or_late};
 
 /// Messages that are being appended.
 #[derive(Debug)]
@@ -53,6 +53,14 @@ impl Flight {
                     Err(error) => Err((number, error)),
                 };
                 end_one(&shared.0, outcome, &shared.1);
+            });
+            // An entry that is slow to commit is still in the log, so each retry would deliver its message once more.
+            let done = on_appended_or_late(move |outcome| {
+                if matches!(outcome, Err(LogError::Unknown)) {
+                    return Some(done);
+                }
+                done.appended(outcome);
+                None
             });
             if let Err(error) = append(number, done) {
                 leave_out(place, &error);
