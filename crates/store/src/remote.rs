@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use crate::error::StoreError;
+use crate::light::LightQueue;
 
 /// The messages of finished segments, which stay readable after retention has deleted the segments here.
 pub trait RemoteLog: Debug + Send + Sync + 'static {
@@ -56,11 +57,11 @@ pub trait RemoteLog: Debug + Send + Sync + 'static {
     fn message_at(&self, position: u64) -> Result<Option<Bytes>, StoreError>;
 }
 
-/// Where in the log the message at an offset was, if its consume queue still has the unit. It may be wrong.
+/// Where in the log the message at an offset was, if the store still knows it. It may be wrong.
 pub type PositionHint<'a> = &'a dyn Fn(u64) -> Option<u64>;
 
 /// Names a queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemoteQueue<'a> {
     /// A consume queue.
     Of {
@@ -73,8 +74,8 @@ pub enum RemoteQueue<'a> {
     Light {
         /// Its name.
         name: &'a str,
-        /// The position of its first message. Earlier ones belong to an expired queue of that name.
-        begins_at: u64,
+        /// Where it begins and ends. Earlier messages belong to an expired queue of that name.
+        queue: LightQueue,
     },
 }
 

@@ -29,19 +29,20 @@ struct History {
     objects: Arc<Objects>,
     catalog: Catalog,
     ids: AtomicU64,
-    has_quiet: bool,
+    /// The objects that have a message of the topic U, and of the light queue U.
+    quiet: &'static [u64],
 }
 
 impl History {
     async fn of(count: u64) -> Self {
-        Self::with(count, false).await
+        Self::with(count, &[]).await
     }
 
-    async fn with(count: u64, has_quiet: bool) -> Self {
+    async fn with(count: u64, quiet: &'static [u64]) -> Self {
         let bucket = MemoryBucket::default();
         let objects = Arc::new(Objects::new(Arc::new(bucket.clone()), None));
         let mut history =
-            Self { bucket, objects, catalog: Catalog::default(), ids: AtomicU64::new(1 << 40), has_quiet };
+            Self { bucket, objects, catalog: Catalog::default(), ids: AtomicU64::new(1 << 40), quiet };
         let mut chosen = Vec::new();
         for number in 0..count {
             chosen.push(history.upload(number).await);
@@ -60,7 +61,7 @@ impl History {
         let mut row = Row::new(0);
         row.add(number, segment, stored_ms);
         row.describe(8, 0);
-        let quiet = QUIET.iter().position(|at| *at == number).map(|offset| {
+        let quiet = self.quiet.iter().position(|at| *at == number).map(|offset| {
             let mut row = Row::new(1);
             row.add(offset as u64, segment, stored_ms);
             row.encode()
@@ -68,11 +69,12 @@ impl History {
         for (kind, key, value) in [
             (Section::Messages, place(0, number).to_vec(), number.to_be_bytes().to_vec()),
             (Section::Queues, row_key("T", 0), row.encode()),
+            (Section::LightQueues, row_key("T", 0), row.encode()),
         ] {
             let mut section = SectionWriter::new(kind);
             writer.begin_index();
             writer.add(&mut section, (&key, &value), stored_ms).await.unwrap();
-            if let Some(row) = quiet.as_ref().filter(|_| self.has_quiet && kind == Section::Queues) {
+            if let Some(row) = quiet.as_ref().filter(|_| kind != Section::Messages) {
                 writer.add(&mut section, (&row_key("U", 0), row), stored_ms).await.unwrap();
             }
             writer.end_section(section).await.unwrap();
@@ -274,7 +276,7 @@ async fn the_cost_of_a_lookup_in_a_quiet_queue_does_not_grow_with_the_archive() 
     let hints: [(store::PositionHint<'_>, u64); 3] =
         [(&right, 12), (&|_| None, 400), (&|_| Some(61 * SEGMENT), 400)];
     for count in [64, 100, 1_000] {
-        let mut history = History::with(count, true).await;
+        let mut history = History::with(count, &QUIET).await;
         history.catalog.queues.insert("U".to_owned(), [(0, QueueSpan { since: 0, min: 0, end: 4 })].into());
         for (hint, requests_max) in hints {
             for (offset, stored_ms) in (0_u64..).zip(QUIET.map(|number| number as i64 + 1)) {
@@ -289,5 +291,67 @@ async fn the_cost_of_a_lookup_in_a_quiet_queue_does_not_grow_with_the_archive() 
                 );
             }
         }
+    }
+}
+
+const QUIET_QUEUE: RemoteQueue<'static> = RemoteQueue::Of { topic: "U", queue_id: 0 };
+
+/// The store time of message 1 of U, for a request that finds the cache empty and waits for so many downloads.
+async fn second_time(reader: &Reader, downloads: usize) -> Option<i64> {
+    reader.expire();
+    assert_eq!(reader.cache_bytes(), 0);
+    for _ in 0..downloads {
+        match reader.store_time(QUIET_QUEUE, &|_| None, 1) {
+            Err(StoreError::Downloading(download)) => download.ended().await,
+            time => return time.unwrap(),
+        }
+    }
+    None
+}
+
+async fn with_three_messages(count: u64, quiet: &'static [u64; 3]) -> History {
+    let mut history = History::with(count, quiet).await;
+    history.catalog.queues.insert("U".to_owned(), [(0, QueueSpan { since: 0, min: 0, end: 3 })].into());
+    history
+}
+
+#[tokio::test]
+async fn a_walk_through_the_archive_continues_in_the_next_request_and_is_paid_once() {
+    let mut history = with_three_messages(1_000, &[0, 450, 999]).await;
+    assert_eq!(second_time(&history.reader(), 40).await, Some(451), "directories are read side by side");
+    let (reader, mut times) = (history.reader(), Vec::new());
+    for _ in 0..6 {
+        times.push(second_time(&reader, 10).await);
+    }
+    assert_eq!((times[0], times[5]), (None, Some(451)));
+
+    let chosen = vec![history.upload(1_000).await];
+    history.commit(Edit { chosen, ..Edit::default() }).await;
+    reader.change(|catalog| *catalog = history.catalog.clone());
+    let before = history.bucket.requests();
+    assert_eq!(second_time(&reader, 10).await, Some(451));
+    assert!(history.bucket.requests() - before <= 12, "{}", history.bucket.requests() - before);
+}
+
+#[tokio::test]
+async fn an_object_that_comes_back_into_a_gap_is_found() {
+    let mut history = with_three_messages(100, &[0, 30, 99]).await;
+    let (whole, reader) = (history.catalog.clone(), history.reader());
+    history.commit(Edit { removed: vec![30 * SEGMENT], ..Edit::default() }).await;
+    for (catalog, time) in [(history.catalog, None), (whole, Some(31))] {
+        reader.change(|known| *known = catalog);
+        assert_eq!(second_time(&reader, 64).await, time);
+    }
+}
+
+#[tokio::test]
+async fn a_search_in_a_light_queue_reads_no_object_behind_its_last_message() {
+    let (history, mut queue) = (History::with(1_000, &[0, 2, 5]).await, store::LightQueue::default());
+    (queue.end, queue.last_position) = (3, 5 * SEGMENT);
+    let queue = RemoteQueue::Light { name: "U", queue };
+    for (time, offset) in [(1, Some(0)), (2, Some(1)), (6, Some(2)), (7, None)] {
+        let (found, requests) =
+            history.look_up(|reader| reader.offset_by_time(queue, &|_| None, &|ms| ms < time)).await;
+        assert!(found == offset && requests <= 18, "{found:?} after {requests} requests for {time}");
     }
 }

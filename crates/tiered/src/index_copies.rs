@@ -39,8 +39,8 @@ impl Objects {
         has_room: bool,
     ) -> Result<Copied, TieredError> {
         let Some((disk, directory)) = &self.local else { return Ok(Copied { list, spare_bytes: 0 }) };
-        let added = last.filter(|last| last.list.pages == list.pages).and_then(|last| {
-            let added = list.tail.strip_prefix(last.list.tail.as_slice())?;
+        let added = last.and_then(|last| {
+            let added = list.added_to(&last.list)?;
             Some((added.to_vec(), last.spare_bytes.checked_sub(added.iter().map(bytes_of).sum())?))
         });
         let (lacking, spare_bytes) = match added {

@@ -7,7 +7,7 @@
 use bytes::{Buf, BufMut};
 
 /// A sorted list of entries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub(crate) enum Section {
     /// [`Place`] → the record, which bears its queue offset.

@@ -92,6 +92,11 @@ impl ObjectList {
         self.tail.len() > TAIL_MAX
     }
 
+    /// The objects behind those of an earlier list; `None` if anything else has changed.
+    pub(crate) fn added_to(&self, earlier: &Self) -> Option<&[Object]> {
+        self.tail.strip_prefix(earlier.tail.as_slice()).filter(|_| self.pages == earlier.pages)
+    }
+
     /// The tail has the objects from this position on.
     pub(crate) fn pages_end(&self) -> u64 {
         self.pages.last().map_or(0, |page| page.end)

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use store::RemoteQueue;
+use crate::reader::RowName;
 
 /// The first window.
 const WINDOW_MIN: u64 = 512 << 10;
@@ -35,13 +35,13 @@ pub(crate) struct Cursors {
 
 impl Cursors {
     /// Takes the cursor of a read that continues an earlier one.
-    pub(crate) fn take(&mut self, queue: RemoteQueue<'_>, offset: u64) -> Option<Cursor> {
+    pub(crate) fn take(&mut self, queue: &RowName, offset: u64) -> Option<Cursor> {
         let (cursor, _) = self.cursors.remove(&(self.hasher.hash_one(queue), offset))?;
         self.with_window -= u64::from(cursor.window > 0);
         Some(cursor)
     }
 
-    pub(crate) fn put(&mut self, queue: RemoteQueue<'_>, offset: u64, cursor: Cursor, now: Instant) {
+    pub(crate) fn put(&mut self, queue: &RowName, offset: u64, cursor: Cursor, now: Instant) {
         self.take(queue, offset);
         if self.cursors.len() < CURSORS_MAX {
             self.cursors.insert((self.hasher.hash_one(queue), offset), (cursor, now));

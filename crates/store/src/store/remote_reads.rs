@@ -54,7 +54,7 @@ impl MessageStore {
         let start = log.start()?;
         let (queue, min) = match self.find_light(topic, queue_id) {
             Some(light) if light.begins_at < self.commit_log_min() && light.last_position >= start => {
-                (RemoteQueue::Light { name: topic, begins_at: light.begins_at }, light.first)
+                (RemoteQueue::Light { name: topic, queue: light }, light.first)
             }
             Some(_) => return None,
             None => (RemoteQueue::Of { topic, queue_id }, log.min_offset(topic, queue_id)?),
@@ -173,7 +173,7 @@ impl Tiered<'_> {
     ) -> Result<Vec<LightMessage>, StoreError> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         // A consumer's progress needs a position in its light queue, also behind a message that is gone.
-        let begins_at = if let RemoteQueue::Light { begins_at, .. } = self.queue { begins_at } else { 0 };
+        let begins_at = if let RemoteQueue::Light { queue, .. } = self.queue { queue.begins_at } else { 0 };
         self.log.read(
             self.queue,
             &|offset| self.position_of(offset),
@@ -195,8 +195,12 @@ impl Tiered<'_> {
 
     /// Retention keeps the last file of a consume queue, so a quiet queue has the units of messages that left the local log long ago.
     fn position_of(self, offset: u64) -> Option<u64> {
-        let RemoteQueue::Of { topic, queue_id } = self.queue else { return None };
-        let queue = self.store.find_queue(topic, queue_id)?;
+        let queue = match self.queue {
+            RemoteQueue::Of { topic, queue_id } => self.store.find_queue(topic, queue_id)?,
+            RemoteQueue::Light { queue, .. } => {
+                return (offset + 1 == queue.end).then_some(queue.last_position);
+            }
+        };
         match queue.unit(offset) {
             Ok(Some(unit)) if unit.is_message() => Some(unit.physical_offset),
             _ => queue.log_end().checked_sub(1).filter(|_| offset + 1 == queue.max_offset()),

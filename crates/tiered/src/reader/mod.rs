@@ -4,6 +4,7 @@
 //! that they have no message, or no wanted one.
 
 mod by_key;
+mod gaps;
 mod index;
 mod queue_reads;
 
@@ -17,7 +18,10 @@ use disk::{Bug, planted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use runtime::Runtime;
 use store::{PositionHint, Record, RemoteLog, RemoteMessage, RemoteQueue, StoreError};
+use tokio::sync::Semaphore;
 
+use self::gaps::Gaps;
+pub(crate) use self::gaps::RowName;
 use self::index::Index;
 use crate::cache::Cache;
 use crate::catalog::{Catalog, Object};
@@ -25,6 +29,9 @@ use crate::layout::Section;
 use crate::objects::Objects;
 use crate::read_ahead::Cursors;
 use crate::threads::Threads;
+
+/// So many searches read directories ahead at a time. Most requests are left to reads that wait.
+const WALKS_MAX: usize = 2;
 
 /// What the configuration says now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +65,9 @@ pub struct Reader {
     /// Absent if no bucket is configured. Reads of objects fail then.
     cache: Option<Arc<Cache>>,
     cursors: Mutex<Cursors>,
+    /// Taken and replaced under the lock of the catalog.
+    gaps: Mutex<Arc<Gaps>>,
+    walks: Arc<Semaphore>,
     config: ReaderConfig,
     mode: Box<dyn Fn() -> Mode + Send + Sync>,
     runtime: Runtime,
@@ -87,6 +97,8 @@ impl Reader {
             read_end,
             cache: cache.map(Arc::new),
             cursors,
+            gaps: Mutex::default(),
+            walks: Arc::new(Semaphore::new(WALKS_MAX)),
             config,
             mode: Box::new(mode),
             runtime,
@@ -101,7 +113,11 @@ impl Reader {
     /// Changes the catalog.
     pub fn change<T>(&self, change: impl FnOnce(&mut Catalog) -> T) -> T {
         let mut catalog = self.catalog.write();
+        let earlier = catalog.objects.clone();
         let result = change(&mut catalog);
+        if catalog.objects.added_to(&earlier).is_none() {
+            *self.gaps.lock() = Arc::default();
+        }
         self.is_used.store(catalog.revision > 0 || catalog.end > 0, Ordering::Release);
         self.saved_end.fetch_min(catalog.end, Ordering::AcqRel);
         self.read_end.fetch_min(catalog.end, Ordering::AcqRel);

@@ -1,10 +1,15 @@
 //! Reads one queue from the objects that have its messages.
 
 use std::ops::Range;
+use std::sync::Arc;
 
-use store::{PositionHint, Record, RemoteMessage, RemoteQueue, StoreError};
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use store::{Download, PositionHint, Record, RemoteMessage, RemoteQueue, StoreError};
+use tokio::sync::oneshot;
 
 use super::Reader;
+use super::gaps::{Gaps, RowName};
 use super::index::Index;
 use crate::block::Block;
 use crate::catalog::Object;
@@ -18,6 +23,14 @@ const AHEAD_OBJECTS_MAX: usize = 64;
 const UNREADABLE_MAX: usize = 8;
 /// The most messages of a light queue in one read: each may lie in a block of its own.
 const LIGHT_TOGETHER: usize = 32;
+/// The most directories that a search reads at a time.
+const WALK_TOGETHER: u64 = 32;
+/// It reads one for so many bytes of the cache.
+const WALK_CACHE_BYTES: u64 = 256 << 10;
+/// A row takes so many downloads: the footer, the pointers and a block of the directory.
+const ROW_DOWNLOADS: usize = 3;
+/// For each object without the queue in the middle, a search passes so many such objects at the start, or one with the queue.
+const FIRST_SHARE: u64 = 4;
 
 /// One queue at one moment.
 pub(super) struct Queue<'a> {
@@ -30,9 +43,10 @@ pub(super) struct Queue<'a> {
     /// Its offsets in them, as far as the catalog knows.
     offsets: Range<u64>,
     position_of: PositionHint<'a>,
-    key: Vec<u8>,
-    /// The sections with its rows, and with its entries.
-    sections: (Section, Section),
+    row_name: RowName,
+    /// The section with its entries.
+    entries: Section,
+    gaps: Arc<Gaps>,
 }
 
 impl Reader {
@@ -42,27 +56,28 @@ impl Reader {
         position_of: PositionHint<'a>,
     ) -> Result<Queue<'a>, StoreError> {
         let catalog = self.catalog();
-        let (since, offsets, key, sections) = match name {
+        let (range, offsets, key, (directory, entries)) = match name {
             RemoteQueue::Of { topic, queue_id } => {
                 let span = catalog.span_of(topic, queue_id);
                 let (since, offsets) = span.map_or((u64::MAX, 0..0), |span| (span.since, span.min..span.end));
-                (since, offsets, row_key(topic, queue_id), (Section::Queues, Section::Messages))
+                (since..catalog.end, offsets, row_key(topic, queue_id), (Section::Queues, Section::Messages))
             }
-            RemoteQueue::Light { name, begins_at } => {
-                (begins_at, 0..u64::MAX, row_key(name, 0), (Section::LightQueues, Section::Light))
+            RemoteQueue::Light { name, queue } => {
+                let range = queue.begins_at..catalog.end.min(queue.last_position + 1);
+                (range, queue.first..queue.end, row_key(name, 0), (Section::LightQueues, Section::Light))
             }
         };
-        let (objects, range) = (catalog.objects.clone(), since..catalog.end);
         Ok(Queue {
             reader: self,
             index: self.index()?,
             name,
-            objects,
+            objects: catalog.objects.clone(),
             range,
             offsets,
             position_of,
-            key,
-            sections,
+            row_name: RowName { directory, key: key.into() },
+            entries,
+            gaps: Arc::clone(&self.gaps.lock()),
         })
     }
 }
@@ -74,7 +89,7 @@ impl Queue<'_> {
         is_wanted: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
-        let known = self.reader.cursors.lock().take(self.name, from);
+        let known = self.reader.cursors.lock().take(&self.row_name, from);
         let found = match known {
             Some(cursor) => self.row_behind(cursor.segment, from),
             None => self.row_from(from),
@@ -93,14 +108,14 @@ impl Queue<'_> {
         let read = if is_wanted.is_some_and(|is_wanted| !row.may_have_tags(is_wanted)) {
             take(RemoteMessage { offset: row.end - 1, record: None });
             Ok(())
-        } else if self.sections.1 == Section::Light {
+        } else if self.entries == Section::Light {
             self.read_light(&object, &row, (from, count), &mut take)
         } else {
             self.read_messages(&object, &row, from, &mut take)
         };
         let has_waited = next == from && matches!(read, Err(StoreError::Downloading(_)));
         // A look-up of one message reads nothing ahead: only a read that continues another does.
-        if known.is_some() && self.sections.1 == Section::Messages && (next > from || has_waited) {
+        if known.is_some() && self.entries == Section::Messages && (next > from || has_waited) {
             let (window_max, budget) = (self.reader.config.read_ahead_bytes, self.index.0.budget / 3);
             let window = self.reader.cursors.lock().window(cursor, has_waited, window_max, budget);
             if window > cursor.window || cursor.read_bytes >= window / 4 {
@@ -110,7 +125,7 @@ impl Queue<'_> {
             cursor.window = window;
         }
         if known.is_some() || next > from {
-            self.reader.cursors.lock().put(self.name, next, cursor, self.reader.runtime.now());
+            self.reader.cursors.lock().put(&self.row_name, next, cursor, self.reader.runtime.now());
         }
         // The next read meets the error again.
         if next > from { Ok(()) } else { read }
@@ -131,7 +146,7 @@ impl Queue<'_> {
         let (from, _) = self.last_block(&object, &row, &|_, stored_ms| is_before(stored_ms))?;
         let mut found = row.end;
         self.index.scan(
-            (&object, self.sections.1),
+            (&object, self.entries),
             (&place(row.number, from), ROW_BYTES),
             &mut |block, nth| {
                 let is_before = is_before(self.time_of(block, nth));
@@ -218,10 +233,9 @@ impl Queue<'_> {
         let (mut row, mut bytes, mut position) = (Some(row), 0, first.segment);
         for _ in 0..AHEAD_OBJECTS_MAX {
             let Some(object) = &self.object_from(position)? else { break };
-            position = object.end;
-            let Some(row) = row.take().map_or_else(|| self.row(object), |row| Ok(Some(row)))? else {
-                continue;
-            };
+            (row, position) =
+                if row.is_some() { (row, object.end) } else { self.row_or_gap(position, object)? };
+            let Some(row) = row.take() else { continue };
             if row.end <= from || is_wanted.is_some_and(|is_wanted| !row.may_have_tags(is_wanted)) {
                 continue;
             }
@@ -252,7 +266,7 @@ impl Queue<'_> {
         holds: &dyn Fn(u64, i64) -> bool,
     ) -> Result<(u64, i64), StoreError> {
         let (from, mut last) = (place(row.number, row.first), (row.first, row.first_ms));
-        for pointers in self.index.pointers(object, self.sections.1)? {
+        for pointers in self.index.pointers(object, self.entries)? {
             let later = Index::blocks(&pointers, (&from, ROW_BYTES)).filter(|(key, ..)| *key > &from[..]);
             let later = later.map(|(key, _, stored_ms)| (offset_of(key), stored_ms));
             last = later.take_while(|(offset, stored_ms)| holds(*offset, *stored_ms)).last().unwrap_or(last);
@@ -290,6 +304,8 @@ impl Queue<'_> {
         // The objects of these positions, from the middle on, lack the queue. It may have ended long before them, so the search takes
         // turns between the object behind them and the first one.
         let (mut lacking, mut is_turn_of_first) = (low..low, true);
+        // The turns go by how far each side has come, so that a search which runs again continues on both.
+        let (mut first_bytes, mut middle_bytes) = (0, 0);
         // The end of the last object whose row is before.
         let mut passed = low;
         let mut hint = (self.position_of)(offsets.start);
@@ -301,15 +317,30 @@ impl Queue<'_> {
                 lacking = low.midpoint(high)..low.midpoint(high);
                 continue;
             };
-            let row = match self.row(&object) {
+            let (row, end) = match self.row_or_gap(position, &object) {
+                Err(StoreError::Downloading(download)) if middle_bytes > 0 && hinted.is_none() => {
+                    let (walked, count) = if is_turn_of_first {
+                        (first_bytes, WALK_TOGETHER)
+                    } else {
+                        (lacking.end - lacking.start, WALK_TOGETHER / 2)
+                    };
+                    // What is read in vain stays in proportion to what had to be read.
+                    let ahead = position..high.min(object.end.max(object.segment + 3 * walked));
+                    return Err(StoreError::Downloading(self.walk(ahead, count).unwrap_or(download)));
+                }
                 Err(error @ StoreError::Remote { .. }) if unreadable.len() < UNREADABLE_MAX => {
                     unreadable.push((object, error));
-                    None
+                    (None, object.end)
                 }
                 row => row?,
             };
             let begin = object.segment.min(if position == lacking.end { lacking.start } else { position });
             let has_queue = row.is_some();
+            if position == low {
+                first_bytes += (end - object.segment) * if has_queue { FIRST_SHARE } else { 1 };
+            } else if position == lacking.end && !has_queue {
+                middle_bytes += end - object.segment;
+            }
             match row {
                 Some(row) if is_before(&row) => {
                     (low, passed, offsets.start) = (object.end, object.end, offsets.start.max(row.end))
@@ -317,8 +348,8 @@ impl Queue<'_> {
                 Some(row) => {
                     (high, offsets.end, found) = (begin, offsets.end.min(row.first), Some((object, row)))
                 }
-                None if position == low => low = object.end,
-                None if position == lacking.end => lacking = begin..object.end,
+                None if position == low => low = end,
+                None if position == lacking.end => lacking = begin..end,
                 None => {}
             }
             if has_queue {
@@ -333,7 +364,7 @@ impl Queue<'_> {
             if lacking.start <= low || high <= lacking.start || lacking.is_empty() {
                 lacking = low.midpoint(high)..low.midpoint(high);
             }
-            is_turn_of_first = !has_queue && !is_turn_of_first;
+            is_turn_of_first = first_bytes < FIRST_SHARE * middle_bytes;
         }
         let (end, row) = found.as_ref().map_or((u64::MAX, None), |(object, row)| (object.segment, Some(row)));
         unreadable
@@ -345,25 +376,77 @@ impl Queue<'_> {
     fn row_behind(&self, segment: u64, offset: u64) -> Result<Option<(Object, Row)>, StoreError> {
         let mut position = segment.max(self.range.start);
         while let Some(object) = self.object_from(position)? {
-            match self.row(&object) {
-                Ok(Some(row)) if offset < row.end => return Ok(Some((object, row))),
-                Ok(None) if (self.position_of)(offset).is_some() => return self.row_from(offset),
-                Ok(_) => position = object.end,
+            match self.row_or_gap(position, &object) {
+                Ok((Some(row), _)) if offset < row.end => return Ok(Some((object, row))),
+                Ok((None, _)) if (self.position_of)(offset).is_some() => return self.row_from(offset),
+                Ok((_, end)) => position = end,
                 Err(_) => return self.row_from(offset),
             }
         }
         Ok(None)
     }
 
+    /// The row in the first object from a position on, and from where on the next row may be.
+    fn row_or_gap(&self, position: u64, object: &Object) -> Result<(Option<Row>, u64), StoreError> {
+        if let Some(end) = self.gaps.end_at(&self.row_name, object.segment) {
+            return Ok((None, end));
+        }
+        let row = row_in(self.index, &self.gaps, &self.row_name, (position, object))?;
+        let row = row.filter(|row| match self.name {
+            RemoteQueue::Of { .. } => true,
+            RemoteQueue::Light { queue, .. } => row.last_position >= queue.begins_at,
+        });
+        Ok((row, object.end))
+    }
+
+    /// Starts to read the directories of the first objects of these positions side by side, up to the next known gap. `None` if too
+    /// many searches do that.
+    fn walk(&self, mut positions: Range<u64>, count: u64) -> Option<Download> {
+        let permit = Arc::clone(&self.reader.walks).try_acquire_owned().ok()?;
+        let (count, mut reads) = ((self.index.0.budget / WALK_CACHE_BYTES).clamp(1, count), Vec::new());
+        while (reads.len() as u64) < count
+            && let Ok(Some(object)) = self.object_from(positions.start)
+            && object.segment < positions.end
+            && self.gaps.end_at(&self.row_name, object.segment).is_none()
+        {
+            let position = std::mem::replace(&mut positions.start, object.end);
+            let (cache, gaps, name) =
+                (Arc::clone(self.index.0), Arc::clone(&self.gaps), self.row_name.clone());
+            reads.push(async move {
+                for _ in 0..=ROW_DOWNLOADS {
+                    // The search meets any other error itself.
+                    let Err(StoreError::Downloading(download)) =
+                        row_in(Index(&cache), &gaps, &name, (position, &object))
+                    else {
+                        break;
+                    };
+                    download.ended().await;
+                }
+            });
+        }
+        let (end, ended) = oneshot::channel::<()>();
+        self.index.0.threads.spawn(async move {
+            join_all(reads).await;
+            drop((permit, end));
+        });
+        Some(Download::new(ended.map(drop).shared()))
+    }
+
     fn object_from(&self, position: u64) -> Result<Option<Object>, StoreError> {
         self.index.object_from(&self.objects, position)
     }
+}
 
-    fn row(&self, object: &Object) -> Result<Option<Row>, StoreError> {
-        let row = self.index.get(object, self.sections.0, &self.key)?.map(|value| Row::decode(&value));
-        Ok(row.filter(|row| match self.name {
-            RemoteQueue::Of { .. } => true,
-            RemoteQueue::Light { begins_at, .. } => row.last_position >= begins_at,
-        }))
+/// The row in the first object from a position on. Notes a gap if it has none.
+fn row_in(
+    index: Index<'_>,
+    gaps: &Gaps,
+    name: &RowName,
+    (position, object): (u64, &Object),
+) -> Result<Option<Row>, StoreError> {
+    let value = index.get(object, name.directory, &name.key)?;
+    if value.is_none() {
+        gaps.add(name, position.min(object.segment)..object.end);
     }
+    Ok(value.map(|value| Row::decode(&value)))
 }
