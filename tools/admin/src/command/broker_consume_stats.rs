@@ -1,7 +1,9 @@
 //! `brokerConsumeStats`: how far every group is behind at one broker.
 
+use std::collections::BTreeMap;
+
 use jiff::tz::TimeZone;
-use protocol::body::ConsumeStatsList;
+use protocol::body::{ConsumeStatsList, MessageQueue, OffsetWrapper};
 use protocol::header::GetConsumeStatsInBrokerHeader;
 use protocol::{RemotingCommand, RequestCode, own_fields};
 
@@ -28,11 +30,39 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         .with_ext(own_fields::COMMITTED_OFFSETS, "true");
     let list: ConsumeStatsList = call.session.body_of(call.given.need("b"), request).await?;
     let level = call.given.number("l")?.unwrap_or(0);
-    call.out.show(&table(&list, level, &call.session.zone), Shown::body(&list))?;
+    let mut min_offsets = BTreeMap::new();
+    for (_, queue, offsets) in rows(&list) {
+        if lags_without_time(queue, offsets) && !min_offsets.contains_key(queue) {
+            let min = crate::offsets::min(call.session, call.given.need("b"), queue).await;
+            min_offsets.insert(queue, min.unwrap_or(0));
+        }
+    }
+    call.out.show(&table(&list, &min_offsets, level, &call.session.zone), Shown::body(&list))?;
     Ok(())
 }
 
-fn table(list: &ConsumeStatsList, level: i64, zone: &TimeZone) -> String {
+/// Each consumer group with each of its queues.
+fn rows(list: &ConsumeStatsList) -> Vec<(&String, &MessageQueue, &OffsetWrapper)> {
+    let groups = list.consume_stats_list.iter().flatten();
+    let rows = groups.flat_map(|(group, all)| {
+        all.iter()
+            .flat_map(|stats| stats.offset_table.iter())
+            .map(move |(queue, offsets)| (group, queue, offsets))
+    });
+    rows.collect()
+}
+
+/// The last consumed message has then expired, or is in an object store that is down.
+fn lags_without_time(queue: &MessageQueue, offsets: &OffsetWrapper) -> bool {
+    queue.queue_id >= 0 && offsets.lag() > 0 && offsets.consumer_offset > 0 && offsets.last_timestamp <= 0
+}
+
+fn table(
+    list: &ConsumeStatsList,
+    min_offsets: &BTreeMap<&MessageQueue, i64>,
+    level: i64,
+    zone: &TimeZone,
+) -> String {
     let mut text = format!(
         "{:<64}  {:<64}  {:<32}  {:<4}  {:<20}  {:<20}  {:<20}  {}\n",
         "#Topic",
@@ -44,17 +74,15 @@ fn table(list: &ConsumeStatsList, level: i64, zone: &TimeZone) -> String {
         "#Diff",
         "#LastTime"
     );
-    let groups = list.consume_stats_list.iter().flatten();
-    let queues = groups.flat_map(|(group, all)| {
-        all.iter().flat_map(move |stats| stats.offset_table.iter().map(move |queue| (group, queue)))
-    });
-    for (group, (queue, offsets)) in queues {
+    for (group, queue, offsets) in rows(list) {
         let diff = offsets.lag();
-        // A queue of which the group has consumed nothing has no time to show, and no line.
-        if diff < level || offsets.last_timestamp <= 0 {
-            continue;
-        }
-        let last = time_seconds(offsets.last_timestamp, zone);
+        let last = match offsets.last_timestamp {
+            _ if diff < level => continue,
+            time @ 1.. => time_seconds(time, zone),
+            _ if min_offsets.get(queue).is_some_and(|min| *min < offsets.consumer_offset) => "N/A".to_owned(),
+            // As in RocketMQ, a queue that keeps no consumed message has no line.
+            _ => continue,
+        };
         text += &format!(
             "{:<64}  {:<64}  {:<32}  {:<4}  {:<20}  {:<20}  {diff:<20}  {last}\n",
             front(&queue.topic, 64),
@@ -70,7 +98,7 @@ fn table(list: &ConsumeStatsList, level: i64, zone: &TimeZone) -> String {
 
 #[cfg(test)]
 mod tests {
-    use protocol::body::{ConsumeStats, MessageQueue, OffsetWrapper};
+    use protocol::body::ConsumeStats;
 
     use super::*;
 
@@ -98,7 +126,27 @@ mod tests {
             "\n",
             "Diff Total: 0\n",
         ];
-        assert_eq!(table(&list, 0, &TimeZone::UTC), expected.concat());
-        assert_eq!(table(&list, 1, &TimeZone::UTC), [expected[0], expected[2], expected[3]].concat());
+        assert_eq!(table(&list, &BTreeMap::new(), 0, &TimeZone::UTC), expected.concat());
+        assert_eq!(
+            table(&list, &BTreeMap::new(), 1, &TimeZone::UTC),
+            [expected[0], expected[2], expected[3]].concat()
+        );
+    }
+
+    #[test]
+    fn a_lag_without_a_time_has_a_line_unless_the_consumed_messages_have_expired() {
+        let queue = MessageQueue::new("T", "b", 0);
+        let offsets = OffsetWrapper { broker_offset: 5, consumer_offset: 2, ..OffsetWrapper::default() };
+        assert!(lags_without_time(&queue, &offsets));
+        let stats =
+            ConsumeStats { offset_table: [(queue.clone(), offsets)].into(), ..ConsumeStats::default() };
+        let list = ConsumeStatsList {
+            consume_stats_list: vec![[("CG".to_owned(), vec![stats])].into()],
+            ..ConsumeStatsList::default()
+        };
+        for (min, expected) in [(1, "T CG b 0 5 2 3 N/A"), (2, "")] {
+            let text = table(&list, &[(&queue, min)].into(), 0, &TimeZone::UTC);
+            assert_eq!(Vec::from_iter(text.lines().nth(1).unwrap().split_whitespace()).join(" "), expected);
+        }
     }
 }
