@@ -136,18 +136,29 @@ pub async fn query_each(
     address: &str,
     header: &QueryMessageRequestHeader,
     is_unique: bool,
-    mut each: impl FnMut(MessageExt),
+    each: impl FnMut(MessageExt),
 ) -> Result<(), AdminError> {
+    if let Some(reason) = search_each(session, address, header, is_unique, each).await? {
+        crate::warn(&format!("{address}: {reason}"));
+    }
+    Ok(())
+}
+
+/// As [`query_each`], but returns the broker's reason for a partial result instead of printing it.
+pub async fn search_each(
+    session: &Session,
+    address: &str,
+    header: &QueryMessageRequestHeader,
+    is_unique: bool,
+    mut each: impl FnMut(MessageExt),
+) -> Result<Option<String>, AdminError> {
     let request = RemotingCommand::request_with(RequestCode::QueryMessage, header)
         .with_ext(UNIQUE_KEY_QUERY, if is_unique { "true" } else { "false" });
     let answer = match session.ask(address, request).await {
         Ok(answer) => answer,
-        Err(error) if error.is(ResponseCode::QueryNotFound) => return Ok(()),
+        Err(error) if error.is(ResponseCode::QueryNotFound) => return Ok(None),
         Err(error) => return Err(error),
     };
-    if let Some(remark) = answer.remark.as_deref().filter(|remark| !remark.is_empty()) {
-        crate::warn(&format!("{address}: {remark}"));
-    }
     // The index holds hashes: other keys of the same hash come along.
     let key = header.key.as_str();
     for message in decode_each(&answer.body) {
@@ -160,7 +171,7 @@ pub async fn query_each(
             each(message);
         }
     }
-    Ok(())
+    Ok(answer.remark.filter(|remark| !remark.is_empty()))
 }
 
 /// The compression type of a message whose body cannot be expanded. Its body then is the stored bytes, and must not be sent as if it

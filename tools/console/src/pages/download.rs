@@ -1,9 +1,9 @@
 //! Messages as the JSON lines that `mqadmin produce --json` reads, in parts that a page joins into one file.
 //!
 //! Always true: a download has every message that it selects, each queue in its order, or it fails, or its last part names the broker
-//! names that were down throughout. It ends with the messages that the topic had when it began.
+//! names that were down throughout or gave a partial result. It ends with the messages that the topic had when it began.
 
-use admin::messages::query_each;
+use admin::messages::search_each;
 use admin::{message_json, session};
 use protocol::message::MessageExt;
 use serde::Serialize;
@@ -34,6 +34,9 @@ pub(super) struct Part {
     until: String,
     /// The brokers whose messages are missing.
     late: Late,
+    /// The brokers that could not search all of their messages for a key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub partial: Vec<String>,
 }
 
 impl Part {
@@ -100,7 +103,7 @@ async fn of_queues(
     Ok(Part { next: (!is_complete).then(|| next.text()), until: until.text(), ..part })
 }
 
-async fn by_key(
+pub(super) async fn by_key(
     console: &Console,
     topic: &str,
     key: &str,
@@ -115,7 +118,9 @@ async fn by_key(
                 part.add(&broker, &message);
             }
         };
-        query_each(&console.session, &address, &header, false, add).await?;
+        if search_each(&console.session, &address, &header, false, add).await?.is_some() {
+            part.partial.push(broker);
+        }
     }
     if part.lines.len() > BY_KEY_BYTES_MAX {
         return Err(ConsoleError::DownloadTooLarge { bytes_max: BY_KEY_BYTES_MAX });

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use admin::messages::query_each;
+use admin::messages::search_each;
 use admin::{AdminError, session};
 use protocol::header::QueryMessageRequestHeader;
 use protocol::message::MessageExt;
@@ -57,6 +57,9 @@ pub(super) struct Listing {
     pub rows: Vec<Line>,
     /// The brokers that did not answer.
     late: Late,
+    /// The brokers that could not search all of their messages for a key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    partial: Vec<String>,
     /// The cursor of the next page, if there is one.
     next: Option<String>,
     /// The cursor after the newest messages, from which a live tail continues.
@@ -243,12 +246,13 @@ pub(super) async fn by_key(
     let outcomes = ask_all(brokers, |(broker, address)| async move {
         let (_place, mut lines) = (console.readers.place().await, Vec::new());
         let add = |message| lines.push(filter.matches(&message).then(|| Line::new(&broker, &message)));
-        let outcome = query_each(&console.session, &address, header, false, add).await;
-        (broker, outcome.map(|()| lines))
+        let outcome = search_each(&console.session, &address, header, false, add).await;
+        (broker, outcome.map(|reason| (lines, reason.is_some())))
     });
     let mut listing = Listing::default();
     for (broker, outcome) in outcomes.await {
-        let lines = silences.pass(&broker, outcome)?.unwrap_or_default();
+        let (lines, is_partial) = silences.pass(&broker, outcome)?.unwrap_or_default();
+        listing.partial.extend(is_partial.then_some(broker));
         listing.scanned += lines.len();
         listing.rows.extend(lines.into_iter().flatten());
     }
@@ -359,6 +363,37 @@ mod tests {
             let expected =
                 (0..times.len() as i64).map(|at| if order == Order::Latest { end - 1 - at } else { at });
             assert_eq!(times, expected.collect::<Vec<_>>());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_list_and_a_download_by_key_name_the_broker_whose_result_is_partial() {
+        let success = || RemotingCommand::response(ResponseCode::Success);
+        let broker = server(move |request| {
+            let asked: QueryMessageRequestHeader = request.header().ok()?;
+            Some(if asked.key.as_str() == "old" {
+                success().with_remark("the result is partial")
+            } else {
+                success()
+            })
+        });
+        let route = TopicRouteData {
+            broker_datas: vec![BrokerData {
+                broker_name: "b".to_owned(),
+                broker_addrs: [(0, broker.local_addr().to_string())].into(),
+                ..BrokerData::default()
+            }],
+            ..TopicRouteData::default()
+        };
+        let names = server(move |_| Some(success().with_body(route.encode())));
+        let (console, all) =
+            (Console::start(&names.local_addr().to_string(), None, None), ContentFilter::new(None));
+        for (key, partial) in [("old", vec!["b"]), ("new", vec![])] {
+            assert_eq!(by_key(&console, "T", key, &all).await.unwrap().partial, partial);
+            assert_eq!(
+                crate::pages::download::by_key(&console, "T", key, &all).await.unwrap().partial,
+                partial
+            );
         }
     }
 }

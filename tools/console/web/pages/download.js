@@ -18,14 +18,16 @@ const BYTES_MAX = 256 * 1024 * 1024;
 async function save(name, selection, isCancelled) {
   const parts = [];
   let missing;
+  let partial;
   let [count, size, cursor, until] = [0, 0, undefined, undefined];
   do {
-    /** @type {{lines: string, count: number, next: any, until: any, late: import("../parts.js").Late}} */
+    /** @type {{lines: string, count: number, next: any, until: any, partial?: string[], late: import("../parts.js").Late}} */
     const part = await ask("download", { ...selection, cursor, until });
     if (isCancelled()) return;
     parts.push(new Blob([part.lines]));
     [count, size, cursor, until] = [count + part.count, size + parts[parts.length - 1].size, part.next, part.until];
     missing = Object.keys(part.late).filter((broker) => part.late[broker] === 0);
+    partial = part.partial;
     if (size > BYTES_MAX) throw new Error(t("The messages have more than {0}. Choose a later time or a filter, or use mqadmin tail --json.", bytes(BYTES_MAX)));
     tell(`${several(count, "message")}, ${bytes(size)}${cursor ? t(" so far…") : "."}`);
   } while (cursor);
@@ -33,6 +35,7 @@ async function save(name, selection, isCancelled) {
   h("a", { href, download: `${name}.jsonl` }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60000);
   if (missing.length) throw new Error(t("The file has {0}, but none of a broker that is down: {1}.", several(count, "message"), missing.join(", ")));
+  if (partial) throw new Error(t("The result is partial: {0} could not search all old messages.", partial.join(", ")));
 }
 
 /**
