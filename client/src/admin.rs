@@ -1,5 +1,6 @@
 //! Administration, as far as tests, benches and tools need it: topics, groups, offsets, messages by id and key.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use protocol::body::{
@@ -38,6 +39,25 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
+}
+
+/// What a query by key has found.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct QueryResult {
+    /// The messages.
+    pub messages: Vec<MessageExt>,
+    /// The brokers that could not search all of their tiered storage, each with its reason.
+    pub partial: BTreeMap<String, String>,
+}
+
+impl QueryResult {
+    fn warn_if_partial(self) -> Vec<MessageExt> {
+        for (broker, reason) in &self.partial {
+            tracing::warn!(%broker, %reason, "a query by key may have missed messages");
+        }
+        self.messages
+    }
 }
 
 impl Admin {
@@ -148,6 +168,8 @@ impl Admin {
     }
 
     /// Up to `max` messages of a topic that have this key, stored between the two times (milliseconds since 1970).
+    ///
+    /// A partial result is logged as a warning. Use [`Self::search_by_key`] to act on it.
     pub async fn query_by_key(
         &self,
         topic: &str,
@@ -156,12 +178,24 @@ impl Admin {
         begin: i64,
         end: i64,
     ) -> Result<Vec<MessageExt>, ClientError> {
+        self.search_by_key(topic, key, max, begin, end).await.map(QueryResult::warn_if_partial)
+    }
+
+    /// As [`Self::query_by_key`], but the result says whether it is partial.
+    pub async fn search_by_key(
+        &self,
+        topic: &str,
+        key: &str,
+        max: i32,
+        begin: i64,
+        end: i64,
+    ) -> Result<QueryResult, ClientError> {
         self.query(topic, key, max, (begin, end), false).await
     }
 
     /// The messages of a topic that have this unique key.
     pub async fn query_by_unique_key(&self, topic: &str, key: &str) -> Result<Vec<MessageExt>, ClientError> {
-        self.query(topic, key, 32, (0, i64::MAX), true).await
+        self.query(topic, key, 32, (0, i64::MAX), true).await.map(QueryResult::warn_if_partial)
     }
 
     async fn query(
@@ -171,7 +205,7 @@ impl Admin {
         max: i32,
         (begin, end): (i64, i64),
         is_unique: bool,
-    ) -> Result<Vec<MessageExt>, ClientError> {
+    ) -> Result<QueryResult, ClientError> {
         let header = QueryMessageRequestHeader {
             topic: topic.into(),
             key: key.into(),
@@ -180,13 +214,17 @@ impl Admin {
             end_timestamp: end,
         };
         let core = self.client.core();
-        let mut found = Vec::new();
+        let mut found = QueryResult::default();
         for broker in &core.routes.route(topic).await?.data.broker_datas {
             let address = core.replica(&broker.broker_name, topic).await?;
             let request = RemotingCommand::request_with(RequestCode::QueryMessage, &header)
                 .with_ext("_UNIQUE_KEY_QUERY", if is_unique { "true" } else { "false" });
             match core.ask(&address, request, QUERY_TIMEOUT).await {
-                Ok(answer) => found.extend(decode_all(&answer.body)?),
+                Ok(answer) => {
+                    found.messages.extend(decode_all(&answer.body)?);
+                    let reason = answer.remark.filter(|remark| !remark.is_empty());
+                    found.partial.extend(reason.map(|reason| (broker.broker_name.clone(), reason)));
+                }
                 Err(error) if error.response_code() == Some(ResponseCode::QueryNotFound) => {}
                 Err(error) => return Err(error),
             }

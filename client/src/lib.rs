@@ -63,7 +63,7 @@ mod subscription;
 mod transaction;
 mod unique_key;
 
-pub use admin::Admin;
+pub use admin::{Admin, QueryResult};
 pub use auth::{AuthError, Credentials};
 pub use bytes::Bytes;
 pub use checker::Decision;

@@ -288,3 +288,17 @@ async fn a_text_that_would_become_another_property_is_refused() {
     }
     assert_eq!(cluster.brokers[0].sends.load(Ordering::SeqCst), 0);
 }
+
+#[tokio::test]
+async fn a_query_by_key_names_the_broker_whose_result_is_partial_and_keeps_its_messages() {
+    let cluster = Cluster::start(2, &[("T", 1)]);
+    let (producer, admin) = (producer(&cluster), Admin::new(&cluster.client()));
+    for body in ["1", "2"] {
+        producer.send(Message::new("T", body).with_keys(&["k"])).await.unwrap();
+    }
+    cluster.brokers[1].is_bucket_down.store(true, Ordering::SeqCst);
+    let found = admin.search_by_key("T", "k", 32, 0, i64::MAX).await.unwrap();
+    assert_eq!(Vec::from_iter(found.partial.into_keys()), ["broker-b"]);
+    assert_eq!(found.messages.len(), 2);
+    assert_eq!(admin.query_by_key("T", "k", 32, 0, i64::MAX).await.unwrap().len(), 2);
+}

@@ -90,6 +90,8 @@ pub struct Broker {
     pub mark: Mutex<Option<&'static str>>,
     /// Whether new requests are left unanswered.
     pub frozen: AtomicBool,
+    /// Whether queries by key, which find the first message of T, are partial.
+    pub is_bucket_down: AtomicBool,
 }
 
 pub(super) fn ok() -> RemotingCommand {
@@ -123,6 +125,7 @@ impl Broker {
             forbidden_group: Mutex::default(),
             mark: Mutex::default(),
             frozen: AtomicBool::new(false),
+            is_bucket_down: AtomicBool::new(false),
         }
     }
 
@@ -447,6 +450,14 @@ impl Broker {
         }
         Some(match code {
             RequestCode::Notification => return self.notification(connection, request),
+            RequestCode::QueryMessage => {
+                let found = ok().with_body(self.store.lock().record("T", 0, 0));
+                if self.is_bucket_down.load(Ordering::SeqCst) {
+                    found.with_remark("the result is partial")
+                } else {
+                    found
+                }
+            }
             RequestCode::PopMessage => self.pop(request),
             RequestCode::GetBrokerConfig => ok().with_body(format!("brokerName={}\n", self.name)),
             RequestCode::ChangeMessageInvisibleTime => Self::change_invisible_time(request),
