@@ -37,8 +37,11 @@ class Week:
     random: Random
     package: Path
 
-    def any_server(self) -> Machine:
-        return self.random.choice(self.site.servers)
+    def any_leader(self) -> Machine:
+        """A machine that leads a Raft group: clients would not miss another one."""
+        rows = csv.DictReader(ask_balancer(self.site.balancer, "show stat").splitlines())
+        leading = {row["svname"] for row in rows if row["# pxname"].startswith("leader-") and row["status"] == "UP"}
+        return self.random.choice([machine for machine in self.site.servers if machine.name in leading])
 
     def wait_for_traffic(self) -> None:
         now = time.monotonic()
@@ -80,14 +83,14 @@ def upgrade(week: Week) -> None:
 
 
 def freeze(week: Week) -> None:
-    machine = week.any_server()
+    machine = week.any_leader()
     machine.signal_all(signal.SIGSTOP)
     unplug(machine, FREEZE_SECONDS)
     machine.signal_all(signal.SIGCONT)
 
 
 def reboot(week: Week) -> None:
-    machine = week.any_server()
+    machine = week.any_leader()
     week.site.shell(machine, "systemctl stop mqnamesrv mqbroker")
     boot = uuid.uuid4()
     (machine.files / boot.hex).write_text(f"{boot}\n")
@@ -97,7 +100,7 @@ def reboot(week: Week) -> None:
 
 
 def empty_disk(week: Week) -> None:
-    machine = week.any_server()
+    machine = week.any_leader()
 
     def delete_stores() -> None:
         for store in disk_of(machine).glob("broker-[abc]"):
@@ -175,7 +178,7 @@ class Event(NamedTuple):
 
 
 SHUFFLED = {
-    "crash": Event(Cause.FAULT, lambda week: kill_broker(week.any_server())),
+    "crash": Event(Cause.FAULT, lambda week: kill_broker(week.any_leader())),
     "freeze": Event(Cause.FAULT, freeze),
     "empty-disk": Event(Cause.FAULT, empty_disk),
     "failed-checks": Event(Cause.FAULT, fail_checks),
