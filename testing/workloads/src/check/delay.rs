@@ -122,7 +122,8 @@ impl Repeats<'_> {
     fn excuse(&mut self, due: u64, seen: u64, again: u64) -> Option<Excuse> {
         let losses = self.incidents.losses(0, due..=seen, again, self.rules.saved_within_us);
         let losses = losses.map(|outage| (outage.from, Excuse::DelayUnsaved));
-        let stalls = self.incidents.faults(STALLS, due, seen).map(|stall| (stall.from, Excuse::DelayRetried));
+        let stalls = self.incidents.faults(STALLS, due, seen).filter(|_| !self.incidents.mode.is_raft());
+        let stalls = stalls.map(|stall| (stall.from, Excuse::DelayRetried));
         losses.chain(stalls).find_map(|(began, excuse)| {
             let count = self.counts.entry(began).or_default();
             *count += 1;
@@ -219,9 +220,14 @@ mod tests {
         );
         assert!(!outage(Mode::Raft, OutageKind::Transfer, 1_200_000));
         let fault =
-            |nemesis, at| is_valid(Incidents::none(Mode::Raft).with_fault(nemesis, &[1], at, 9_000_000));
-        assert_eq!([1_200_000, 1_200_001].map(|at| fault("HangingDisk(Any)", at)), [true, false]);
-        assert!(!fault("Kill(NameServer)", 0) && !fault("Kill(Any)", 0));
+            |mode, nemesis, at| is_valid(Incidents::none(mode).with_fault(nemesis, &[1], at, 9_000_000));
+        assert_eq!(
+            [1_200_000, 1_200_001].map(|at| fault(Mode::SyncMaster, "HangingDisk(Any)", at)),
+            [true, false]
+        );
+        for nemesis in ["HangingDisk(Any)", "Kill(NameServer)", "Kill(Any)"] {
+            assert!(!fault(Mode::Raft, nemesis, 0), "{nemesis}");
+        }
     }
 
     #[test]

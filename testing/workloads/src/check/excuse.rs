@@ -54,7 +54,7 @@ excuses! {
     /// A failover, or the crash of a classic master.
     DelayUnsaved: "the leader fails or a classic broker crashes just after delivering them",
     /// Slow or full disks, pauses and slow links.
-    DelayRetried: "a stalled disk or replica leaves the outcome of their delivery unknown",
+    DelayRetried: "a classic broker's stalled disk or slave leaves the outcome of their delivery unknown",
     /// A failover, a crash, or a slow disk.
     DeadLetter: "the leader fails or stalls while a consumer forwards it",
     /// Cut or slow links, pauses, and crashes of followers.
