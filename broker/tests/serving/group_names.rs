@@ -197,6 +197,7 @@ async fn assert_backlog_arrives(trio: &Trio) {
     let consumer = trio.client(routed(trio, NEAR, 0..3).await);
     consumer.commit("G", "TopicA", 0, 8).await;
     assert_eq!(new_from(&consumer, "G", 8).await, 10);
+    assert_eq!(new_from(&consumer, "H", 8).await, 10, "a group that these stores do not know");
 }
 
 #[tokio::test(start_paused = true)]

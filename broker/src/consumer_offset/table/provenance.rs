@@ -205,8 +205,13 @@ impl OffsetTable {
             let seen = readers.seen(consumer, &named);
             if is_commit && readers.is_old_commit(consumer, offset, seen) { Seen::Nothing } else { seen }
         };
+        let is_foreign = self.losses.has_foreign_offsets(store.commit_log_min());
+        // A group that has neither committed nor asked for an offset in this log has read none of it.
+        let is_stranger =
+            matches!(seen, Seen::Nothing) && !matches!(named.membership, Membership::Broadcasting(_));
         let provenance = named.judge(seen, || match named.committed() {
-            Some(committed) if self.losses.has_foreign_offsets(store.commit_log_min()) => Ok(committed),
+            Some(committed) if is_foreign => Ok(committed),
+            None if is_foreign && is_stranger => Ok(signed(store.min_offset(topic, queue))),
             _ => end_at_loss(store, topic, queue, position).map(signed),
         })?;
         if let Provenance::Lost(_) = provenance {
