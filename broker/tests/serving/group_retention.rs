@@ -14,7 +14,7 @@ use crate::rejoining::until_back;
 use crate::simulated::copy;
 use crate::standbys::remove;
 use crate::support::until_asked;
-use crate::trio::{Trio, stored};
+use crate::trio::{Trio, host, stored};
 
 const SEGMENT: u64 = 5_246_976;
 const ANY_HOUR: (&str, &str) =
@@ -105,16 +105,32 @@ async fn a_group_of_two_deletes_nothing_for_one_full_disk_and_keeps_serving_on_e
     let mut trio = filled(&[]).await;
     trio.stop_one(2).await;
     assert_eq!(remove(&trio, 2).await, Ok(()));
+    trio.set("dLegerPeers", format!("n0-{}:40911;n1-{}:40911", host(0), host(1)).leak());
+    for number in [1, 0] {
+        trio.stop_one(number).await;
+        trio.start_again(number).await;
+    }
     fill_disk(&trio, 1, 99);
     sleep(2 * CHECKS).await;
     assert_eq!(deleted(&trio), [0; 3]);
     fill_disk(&trio, 0, 99);
     sleep(CHECKS).await;
-    for _ in 0..MESSAGES {
+    for _ in 0..6 {
         trio.client(0).send("TopicA", 1, &"x".repeat(1_000_000), "").await;
         sleep(CHECKS).await;
     }
-    assert!(deleted(&trio)[..2].iter().all(|segments| *segments >= 3));
+    assert!(deleted(&trio)[..2].iter().all(|segments| *segments >= 2));
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_deletes_for_one_full_disk_while_its_third_replica_is_being_replaced() {
+    let mut trio = filled(&[]).await;
+    trio.stop_one(2).await;
+    assert_eq!(remove(&trio, 2).await, Ok(()));
+    fill_disk(&trio, 1, 99);
+    sleep(CHECKS).await;
+    assert_eq!(deleted(&trio), [1, 1, 0]);
     trio.stop().await;
 }
 

@@ -63,8 +63,9 @@ async fn check(
     // A leader that is incomplete may fail to record the start, and must fetch all the same.
     let decided = decide(replica, &reports, false).await;
     delete(replica).await?;
-    if is_recorded(replica) {
-        eviction.run(replica, &reports).await?;
+    if is_recorded(replica) && eviction.run(replica, &reports).await? {
+        // The reports are out of date now.
+        return decided;
     }
     // Release 0.3.0 deletes most on the fullest disk, so an upgrade finds such replicas in a healthy group.
     let is_dispensable = !is_recorded(replica) || reports.majority_holds(replica.log_start.get());
@@ -134,7 +135,7 @@ async fn decide(replica: &RaftReplica, reports: &Reports, asked: bool) -> Result
     if planted(Bug::ReplicaDeletesAlone) {
         start.learn(reports.own.needed_before);
     }
-    if !is_recorded(replica) || !replica.log.has_room() {
+    if !is_recorded(replica) || !replica.log.has_room() || reports.is_stopped_by_disks() {
         // On a full disk the entry may find no room until this deletion has made some.
         start.learn(decided);
         delete(replica).await?;
@@ -261,7 +262,9 @@ async fn collect(replica: &RaftReplica) -> Result<Reports, OperationError> {
     let own_if_member = members.contains(&replica.number).then(|| own.clone());
     let reports = answers.into_iter().flatten().chain(own_if_member);
     let (of_voters, of_learners) = reports.partition(|report| voters.contains(&report.node));
-    let is_pair = replica.members(|member| !member.is_standby).len() == 2;
+    let standbys = replica.members(|member| member.is_standby);
+    let configured = replica.peer_addresses().into_keys().filter(|node| !standbys.contains(node)).count();
+    let is_pair = configured.max(members.len().saturating_sub(standbys.len())) == 2;
     Ok(Reports {
         own,
         of_voters,

@@ -88,7 +88,8 @@ pub(super) struct Reports {
     /// The number of voters, and of all members.
     pub(super) voters: usize,
     pub(super) members: usize,
-    /// Whether the group has two members beside its standbys. One whose third replica is rejoining has three.
+    /// Whether the group has two members beside its standbys. One whose third replica is rejoining, or was removed and is
+    /// still in `dLegerPeers`, has three.
     pub(super) is_pair: bool,
     /// The end of the leader's log; 0 if that is not known.
     pub(super) leader_end: u64,
@@ -201,15 +202,23 @@ impl Reports {
         known.max(seen.min(self.own.held.end))
     }
 
+    /// The voters whose disks are too full for the leader's entries.
+    fn blocked(&self) -> impl Iterator<Item = &Report> {
+        self.of_voters.iter().filter(|report| report.lacks_room_for(self.leader_end))
+    }
+
+    /// Whether nothing commits until one of those has room.
+    pub(super) fn is_stopped_by_disks(&self) -> bool {
+        let (absent, blocked) = (self.own.absences.as_ref().map_or(0, BTreeMap::len), self.blocked().count());
+        blocked > 0 && self.voters.saturating_sub(absent + blocked) <= self.voters / 2
+    }
+
     /// Before which position this replica would have to evict its segments, because nothing commits until it has room; else 0.
     pub(super) fn eviction(&self) -> u64 {
-        let blocked = || self.of_voters.iter().filter(|report| report.lacks_room_for(self.leader_end));
-        let absent = self.own.absences.as_ref().map_or(0, BTreeMap::len);
-        let is_stopped = self.voters.saturating_sub(absent + blocked().count()) <= self.voters / 2;
         // Only one evicts, or each would count on the other's copy.
         let first =
-            blocked().min_by_key(|report| (Reverse(report.held.start), report.room_until, report.node));
-        if !is_stopped || first.is_none_or(|report| report.node != self.own.node) {
+            self.blocked().min_by_key(|report| (Reverse(report.held.start), report.room_until, report.node));
+        if !self.is_stopped_by_disks() || first.is_none_or(|report| report.node != self.own.node) {
             return 0;
         }
         self.wanted(false).min(self.of_other_voters().map(|report| report.held.end).max().unwrap_or(0))

@@ -27,16 +27,16 @@ pub(super) struct Eviction {
 }
 
 impl Eviction {
-    /// Learns from the reports, and evicts if the group needs that.
+    /// Learns from the reports, and evicts if the group needs that. Returns whether it has.
     pub(super) async fn run(
         &mut self,
         replica: &RaftReplica,
         reports: &Reports,
-    ) -> Result<(), OperationError> {
+    ) -> Result<bool, OperationError> {
         let limit = self.learn(replica, reports).await.min(replica.store.not_uploaded_from());
         let before = replica.segments.segment_start(reports.eviction().min(limit));
         if before <= replica.segments.start().max(replica.log_start.get()) {
-            return Ok(());
+            return Ok(false);
         }
         tracing::warn!(
             before,
@@ -46,7 +46,7 @@ impl Eviction {
         replica.log_start.evicted_before.store(before, Ordering::Relaxed);
         let deleted = delete_up_to(replica, before).await;
         replica.log_start.notify();
-        deleted.map(drop)
+        Ok(deleted? > 0)
     }
 
     /// Returns the new `replicated_before`.
