@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use runtime::Runtime;
-use sim::world::{Cluster, Shape};
+use sim::world::{Cluster, Shape, address};
 use workloads::history::Ended;
 use workloads::view::topic_request;
 use workloads::workload::{Extra, Wire};
@@ -37,12 +37,18 @@ async fn send(wire: Wire, lane: u64, is_over: Arc<AtomicBool>) -> u64 {
     count
 }
 
-/// Kills one leader after the other.
+/// Kills one leader after the other. Every second one hears no follower at the end, so it leaves replicated messages unanswered.
 async fn kill_leaders(cluster: &mut Cluster, is_over: &AtomicBool) {
-    for _ in 0..KILLS {
+    for kill in 0..KILLS {
         tokio::time::sleep(Duration::from_millis(300)).await;
         let Some(leader) = cluster.leader() else { continue };
+        let (own, followers) = (address(leader), [leader % 3 + 1, (leader + 1) % 3 + 1].map(address));
+        if kill.is_multiple_of(2) {
+            followers.iter().for_each(|follower| cluster.network().cut_one_way(*follower, own));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         cluster.machine(leader).kill();
+        followers.iter().for_each(|follower| cluster.network().mend(*follower, own));
         tokio::time::sleep(Duration::from_millis(300)).await;
         cluster.start_all();
         tokio::time::sleep(Duration::from_millis(400)).await;
