@@ -122,8 +122,9 @@ impl DeliveryOwner for LiteService {
     ) {
         let (bound, name, DeliveryId { popped_ms, offset, .. }) =
             (bound(target), target.lite_topic, target.id);
-        let after = |ms: i64| self.table().now().ms.saturating_add(ms.max(0));
-        let verdict = match answer {
+        let now_ms = self.table().now().ms;
+        let after = |ms: i64| now_ms.saturating_add(ms.max(0));
+        let verdict = match pop::mark_retry(answer, popped_ms, now_ms) {
             Answer::Done => Verdict::Done(offset),
             Answer::After(ms) => Verdict::Hide(offset, after(ms)),
             Answer::Suspend(ms) => Verdict::Suspend(after(ms)),

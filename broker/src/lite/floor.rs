@@ -19,7 +19,7 @@ use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::pop::{self, DeliveryOwner};
 
-/// A message that one group gets again unless it is acknowledged. A session does not record whether its delivery has failed.
+/// A message that one group gets again unless it is acknowledged.
 pub(super) struct Retry {
     parent: Text,
     group: Text,
@@ -27,6 +27,7 @@ pub(super) struct Retry {
     offset: u64,
     pub(super) position: u64,
     last: Delivery,
+    is_held: bool,
 }
 
 impl LiteTable {
@@ -40,6 +41,9 @@ impl LiteTable {
         for (bound, Entry { state, dispatch }) in groups.all() {
             let (parent, group) = (Text::from(bound.parent), Text::from(bound.group));
             for (name, delivery) in state.deliveries() {
+                if pop::is_in_progress(delivery.deliveries().map(|(_, last)| last), now.ms) {
+                    continue;
+                }
                 let visible_ms = dispatch.hidden_until_ms(name, delivery, groups.began, now);
                 let open = delivery.deliveries().map(|(message, last)| Retry {
                     parent: parent.clone(),
@@ -47,6 +51,7 @@ impl LiteTable {
                     lite_topic: Arc::clone(name),
                     offset: message.offset,
                     position: message.position,
+                    is_held: pop::is_held(&last, now.ms),
                     // The log has no time for a message that was returned or released.
                     last: Delivery { visible_ms: visible_ms.max(last.popped_ms), ..last },
                 });
@@ -95,8 +100,16 @@ impl LiteFeature {
         let mut dead = BTreeMap::<QueueName, BTreeMap<Arc<str>, Vec<Retry>>>::new();
         for retry in retries {
             let bound = Bound { parent: &retry.parent, group: &retry.group };
-            self.table.lock().get_or_add(bound).dispatch.pause = Some(pause);
-            if pop::may_dead_letter(&retry.last, &writer.store, now.ms) {
+            let is_dead = pop::may_dead_letter(&retry.last, &writer.store, now.ms);
+            let mut groups = self.table.lock();
+            let dispatch = &mut groups.get_or_add(bound).dispatch;
+            if dispatch.pause.replace(pause).is_some_and(|earlier| earlier.until != pause.until) {
+                dispatch.dead_held_until_ms.retain(|_, until_ms| *until_ms > now.ms);
+            }
+            if is_dead {
+                if retry.is_held {
+                    dispatch.dead_held_until_ms.insert(Arc::clone(&retry.lite_topic), retry.last.visible_ms);
+                }
                 let name = QueueName { group: bound.group.into(), topic: bound.parent.into(), queue: 0 };
                 dead.entry(name).or_default().entry(Arc::clone(&retry.lite_topic)).or_default().push(retry);
             }

@@ -10,6 +10,7 @@ use progress::{Answer, Answered, Consumption, Delivery, DeliveryId, Holder, Know
 use protocol::header::AckMessageRequestHeader;
 use protocol::{Text, own_fields};
 
+use super::in_progress::mark_retry;
 use super::owner::{DeliveryOwner, HeldMessage, InFlight, OpenRecord, Target, malformed_handle};
 use super::popper::Popper;
 use super::queue::{PopQueue, QueueState};
@@ -155,6 +156,7 @@ impl Popper {
         if consumption.open(offset, popped_ms).is_some_and(is_over) {
             return Some(Answered::TooLate);
         }
+        let answer = if is_ordered { mark_retry(answer, popped_ms, now_ms) } else { answer };
         let was_blocked = consumption.is_blocked(now_ms);
         let answered = match consumption.answer(offset, popped_ms, answer, now_ms) {
             Known::Is(answered) => answered,

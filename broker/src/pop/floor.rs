@@ -7,6 +7,7 @@ use progress::{Consumption, Delivery, Persisted, QueueName};
 use protocol::topic::POP_COPIES;
 use store::QueuePositions;
 
+use super::in_progress::is_in_progress;
 use super::table::PopTable;
 use crate::request::unsigned;
 
@@ -38,8 +39,12 @@ struct OpenQueue {
 
 /// Whether retention still keeps a message for the delivery after this one.
 pub(crate) fn is_waiting(last: &Delivery, now_ms: i64) -> bool {
-    let until_ms = last.visible_ms.min(last.popped_ms.saturating_add(KEPT_MAX_MS));
-    now_ms < until_ms.saturating_add(FETCHED_WITHIN_MS)
+    now_ms < kept_until_ms(last).saturating_add(FETCHED_WITHIN_MS)
+}
+
+/// The end of the invisible time, as far as retention respects it.
+pub(super) fn kept_until_ms(last: &Delivery) -> i64 {
+    last.visible_ms.min(last.popped_ms.saturating_add(KEPT_MAX_MS))
 }
 
 /// Whether a consumer has returned the message, or has got it more than once.
@@ -79,8 +84,7 @@ impl PopTable {
                 copy.is_none() && offset >= min
             });
             // A first delivery counts only when the group has left its segment: otherwise a slow group at the start of the log would
-            // hold all of its backlog, whatever `cleanFileForciblyEnable` says. An ordered group does not record that a first
-            // delivery has failed, and cannot leave it behind, so each one counts.
+            // hold all of its backlog, whatever `cleanFileForciblyEnable` says. An ordered group is here only after a failure.
             let reached = queues.segment_start(of_original(next));
             let (left, ahead) =
                 open.split_at(open.partition_point(|(offset, _)| of_original(*offset) < reached));
@@ -107,18 +111,19 @@ impl PopTable {
     /// The queues with waiting messages. The leader's own state counts, which the log gets a second later.
     fn open_queues(&self, now_ms: i64) -> BTreeMap<QueueName, OpenQueue> {
         let mut all = BTreeMap::new();
-        let mut set =
-            |name: &QueueName, is_ordered, next, open: &mut dyn Iterator<Item = (u64, Delivery)>| {
-                let committed = self.offsets.get(&name.group, &name.topic, name.queue).map_or(0, unsigned);
-                let waits =
-                    |(offset, last): &(u64, Delivery)| *offset >= committed && is_waiting(last, now_ms);
-                let open: Vec<_> = open.filter(waits).collect();
-                if open.is_empty() {
-                    all.remove(name);
-                } else {
-                    all.insert(name.clone(), OpenQueue { is_ordered, open, next });
-                }
-            };
+        let mut set = |name: &QueueName,
+                       is_ordered,
+                       next,
+                       open: &mut dyn Iterator<Item = (u64, Delivery)>| {
+            let committed = self.offsets.get(&name.group, &name.topic, name.queue).map_or(0, unsigned);
+            let waits = |(offset, last): &(u64, Delivery)| *offset >= committed && is_waiting(last, now_ms);
+            let open: Vec<_> = open.filter(waits).collect();
+            if open.is_empty() || (is_ordered && is_in_progress(open.iter().map(|(_, last)| *last), now_ms)) {
+                all.remove(name);
+            } else {
+                all.insert(name.clone(), OpenQueue { is_ordered, open, next });
+            }
+        };
         for (name, kept) in &self.kept.lock().0 {
             set(name, matches!(kept, Persisted::Ordered(_)), kept.delivered_to(), &mut kept.open());
         }

@@ -16,7 +16,8 @@ use store::{Admission, MessageStore, StoreError};
 use super::answer_requests::answered;
 use super::claimed::delivered_again;
 use super::feature::PopFeature;
-use super::floor::{Retry, has_failed};
+use super::floor::{Retry, has_failed, kept_until_ms};
+use super::in_progress::is_held;
 use super::owner::HeldMessage;
 use super::popper::{Popper, PopperParts};
 use super::queue::Pause;
@@ -24,7 +25,7 @@ use crate::config::LiveConfig;
 use crate::error::BrokerError;
 use crate::log::{GroupVersion, LogError, outcome_of};
 use crate::message::dead_letter_topic;
-use crate::request::signed_id;
+use crate::request::{signed_id, unsigned};
 
 /// The most copies that are in flight.
 const IN_FLIGHT_MAX: usize = 32;
@@ -94,6 +95,7 @@ impl PopFeature {
         for_each(moving.into_values().collect(), |retry| popper.copy_forward(retry)).await?;
         for ((name, reason), retries) in dead {
             report_dead_letters(&name, retries.len(), reason);
+            popper.pause_while_held(&name, &retries, now_ms);
             for_each(retries, |retry| popper.dead_letter(retry)).await?;
         }
         Ok(())
@@ -144,6 +146,18 @@ impl Popper {
             }
         }
         Ok(())
+    }
+
+    /// Keeps the next messages of an ordered group from overtaking dead letters that its consumer may still process.
+    fn pause_while_held(&self, name: &QueueName, dead: &[Retry], now_ms: i64) {
+        let held = dead.iter().filter(|retry| retry.is_ordered && is_held(&retry.last, now_ms));
+        if let Some(until_ms) = held.map(|retry| kept_until_ms(&retry.last)).max()
+            && let Some(queue) = self.parts.table.find(&name.group, &name.topic, name.queue)
+        {
+            let left = Duration::from_millis(unsigned(until_ms - now_ms)).max(pause_max(&self.parts.config));
+            queue.lock().pause =
+                Some(Pause { before_offset: u64::MAX, until: self.parts.runtime.now() + left });
+        }
     }
 
     async fn record_of(self: &Arc<Self>, retry: &Retry) -> Result<Option<Bytes>, BrokerError> {

@@ -765,10 +765,60 @@ async fn a_slow_lite_group_in_the_oldest_segment_stops_no_send_and_gets_no_dead_
 }
 
 #[tokio::test(start_paused = true)]
+async fn batches_in_progress_of_ordered_and_lite_groups_hold_no_segment() {
+    let (world, broker, client) = serving_lite(&[], &["a0", "a1"]).await;
+    let (store, ordered) = (Arc::clone(&broker.parts().store), Ask { order: Some(""), ..ANY });
+    for body in numbers(2) {
+        client.send("TopicA", 0, &body, "").await;
+    }
+    // Retention waits for the checkpoint at 10 s, which must fall within the invisible time.
+    pass(7).await;
+    let (batch, got) = (pop(&world, &client, ordered).await, lite::receive(&client, "x", 2).await);
+    fill(&client, &store, 2).await;
+    pass(2).await;
+    assert!(store.commit_log_min() > 0);
+    client.send("TopicA", 0, "next", "").await;
+    lite::send(&client, &["a2"]).await;
+    for (popped, got) in batch.iter().zip(&got) {
+        assert!(lite::receive(&client, "x", 1).await.is_empty());
+        assert!(lite::acknowledge(&client, got).await);
+        acknowledge(&client, popped).await;
+    }
+    pass(10).await;
+    assert_eq!(bodies(&pop(&world, &client, ordered).await), [("next", 0)]);
+    assert_eq!(lite::consume(&client, "x").await, ["a2"]);
+    assert_eq!((store.max_offset("%DLQ%G", 0), store.max_offset("%DLQ%L", 0)), (0, 0));
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_messages_do_not_overtake_dead_letters_that_a_consumer_still_holds() {
+    let (world, broker, client) = serving_lite(&LIMITS, &["a0"]).await;
+    let (store, ordered) = (Arc::clone(&broker.parts().store), Ask { order: Some(""), ..ANY });
+    client.send("TopicA", 0, "failed", "").await;
+    fill(&client, &store, 2).await;
+    let receive =
+        async || (pop(&world, &client, ordered).await.len(), lite::receive(&client, "x", 1).await.len());
+    assert_eq!(receive().await, (1, 1));
+    pass(61).await;
+    assert_eq!(receive().await, (1, 1));
+    client.send("TopicA", 0, "next", "").await;
+    lite::send(&client, &["a1"]).await;
+    store.move_waiting(HeldBack { before: SEGMENT, reach: SEGMENT, is_short: true });
+    pass(5).await;
+    assert_eq!((store.max_offset("%DLQ%G", 0), store.max_offset("%DLQ%L", 0)), (1, 1));
+    assert_eq!(receive().await, (0, 0));
+    pass(61).await;
+    assert_eq!(receive().await, (1, 1));
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_paused_lite_group_gets_newer_messages_and_continues_if_nothing_is_deleted() {
     let (_world, broker, client) = serving_lite(&LIMITS, &["a0", "a1"]).await;
     fill(&client, &broker.parts().store, 2).await;
     let got = lite::receive(&client, "x", 1).await;
+    lite::retry_after(&client, &got[0], RETRY).await;
     broker.parts().store.move_waiting(HeldBack { before: SEGMENT, reach: SEGMENT, is_short: true });
     pass(1).await;
     assert!(lite::acknowledge(&client, &got[0]).await);
