@@ -8,6 +8,7 @@ use store::MessageStore;
 use tokio::time::{Instant, timeout};
 
 use crate::floor::{expect_each_kind, fill, pass, send_each_kind};
+use crate::group_retention::fill_disk;
 use crate::support::{Sent, send_request};
 use crate::trio::{Trio, host};
 
@@ -88,6 +89,18 @@ async fn a_full_replica_stands_in_for_one_that_only_the_leader_cannot_reach() {
     fill(&trio.client(0), &store(&trio, 0), 2).await;
     trio.memory().cut(host(0), host(FAILING));
     assert_stands_in(trio, &halves).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_replica_that_only_the_leader_cannot_reach_does_not_count_as_having_space() {
+    let trio = start().await;
+    fill_up(&trio).await;
+    trio.memory().cut(host(0), host(FAILING));
+    fill_disk(&trio, FAILING, 98);
+    assert!(is_sent(&trio).await);
+    pass(40).await;
+    assert!(store(&trio, 0).commit_log_min() > 0, "the waiting messages move");
+    trio.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

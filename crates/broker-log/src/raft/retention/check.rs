@@ -207,6 +207,7 @@ pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report,
         let keep_from = store.applied().min(store.waiting_from()).min(store.not_uploaded_from());
         Ok(Report {
             node,
+            misses_leader: false,
             start,
             held,
             written,
@@ -246,6 +247,7 @@ async fn collect(replica: &RaftReplica) -> Result<Reports, OperationError> {
         None => 0,
     };
     for report in answers.iter_mut().flatten() {
+        report.misses_leader = report.absences.iter().flatten().any(|(node, _)| Some(*node) == leader);
         if replica.absences.stands_still(report.node, report.held.end)
             && report.lags_despite_deletions(&log, leader_end)
         {

@@ -21,6 +21,9 @@ pub(in crate::raft) struct Report {
     /// The member that has answered.
     #[serde(skip)]
     pub(super) node: u64,
+    /// Whether the leader is among its `absences`.
+    #[serde(skip)]
+    pub(super) misses_leader: bool,
     /// The start of the group's log, as far as it knows.
     pub(super) start: u64,
     /// The part of the log that it has.
@@ -64,7 +67,7 @@ impl Report {
     pub(super) fn lags_despite_deletions(&self, applied: &Range<u64>, leader_end: u64) -> bool {
         // While nothing commits, only the leader's uncommitted entries show who copies.
         let lags = self.held.end < applied.end || self.written.is_some_and(|end| end < leader_end);
-        lags && (!self.is_short || self.held.end <= applied.start)
+        lags && (!self.is_short || self.misses_leader || self.held.end <= applied.start)
     }
 
     /// Takes away its say in early deletions: the space of a voter that copies nothing keeps no group running.
@@ -256,6 +259,7 @@ mod tests {
 
     const HEALTHY: Report = Report {
         node: 0,
+        misses_leader: false,
         start: 0,
         held: 0..1_000,
         written: Some(1_000),
