@@ -44,9 +44,22 @@ pub(super) fn open_segments(
 /// Whether these bytes are a sound message of a classic store at this position, or the spacer of an imported one.
 fn is_record(bytes: &[u8], position: u64) -> bool {
     let is_sound = |record: Record<'_>| {
-        record.bytes.len() == bytes.len() && record.physical_offset == position && record.is_sound()
+        record.bytes.len() == bytes.len()
+            && record.physical_offset == position
+            && record.is_sound()
+            && !has_lost_page(record.properties, position + bytes.len() as u64)
     };
     bytes == SPACER || Record::parse(bytes).is_some_and(is_sound)
+}
+
+/// Whether a page that begins in these properties, which end at `end`, has only the FF that stands for unreadable bytes. No checksum
+/// covers them.
+fn has_lost_page(properties: &[u8], end: u64) -> bool {
+    const PAGE_BYTES: usize = 4096;
+    let start = end - properties.len() as u64;
+    let before = (start.next_multiple_of(PAGE_BYTES as u64) - start) as usize;
+    let mut pages = properties.get(before..).unwrap_or_default().chunks(PAGE_BYTES);
+    pages.any(|page| page.iter().all(|byte| *byte == 0xff))
 }
 
 /// What a log is started with.

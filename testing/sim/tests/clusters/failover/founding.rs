@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use disk::Disk;
-use sim::world::{Cluster, Shape, address};
+use sim::world::{BLOCK_BYTES, Cluster, Group, Shape, address, read};
 use tokio::time::{sleep, timeout};
 use workloads::workload::Wire;
 
@@ -78,5 +78,26 @@ fn an_empty_raft_directory_does_not_cost_a_classic_store_its_messages() {
         cluster.machine(1).disk().create_dir_all(Path::new("/store/raft")).unwrap();
         timeout(Duration::from_secs(60), found(cluster, wire)).await.expect("a leader");
         assert_all_have_the_messages(cluster, wire).await;
+    });
+}
+
+#[test]
+fn a_classic_record_whose_properties_end_in_an_unreadable_block_is_repaired() {
+    with_client(Shape::Founding(3), async |cluster, wire| {
+        let end = || cluster.machine(1).broker().expect("it runs").store.commit_log_max();
+        send(cluster, wire, 1, 100).await;
+        let (beside_body, next) = (end() - 100, BLOCK_BYTES + 5);
+        send(cluster, wire, 1, (next - end() - beside_body) as usize).await;
+        assert_eq!(end(), next);
+        send(cluster, wire, 1, 5_000).await;
+        found(cluster, wire).await;
+        sleep(Duration::from_secs(20)).await;
+        let segment = Group::FIRST.commit_log().join(format!("{:020}", 0));
+        cluster.machine_mut(2).lose_block(&segment, BLOCK_BYTES);
+        // This read meets the block, and so starts the repair.
+        let _ = cluster.machine(2).broker().expect("it runs").store.message_at(next);
+        sleep(Duration::from_secs(20)).await;
+        let last_bytes = |number| read(cluster.machine(number).disk(), &segment, &(BLOCK_BYTES..next));
+        assert_eq!(last_bytes(2), Some(last_bytes(1).expect("its disk is sound")));
     });
 }
