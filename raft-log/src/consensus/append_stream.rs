@@ -55,7 +55,10 @@ async fn send_all(
     // The first request is never held back: openraft waits for its answer.
     let mut next = requests.next().await;
     while let Some(request) = next {
-        let request = plain_request(request, peer.replica.log.last().map_or(0, |last| last.index));
+        let mut request = plain_request(request, peer.replica.log.last().map_or(0, |last| last.index));
+        // A new leader may name no commit before its first own one. A full follower has to apply entries to make room for that one.
+        let applied = || Some(peer.replica.log.header(peer.replica.applied.index()?).ok()??.id);
+        request.committed = request.committed.or_else(applied);
         let head = encode_append(&request);
         open.fetch_add(1, Ordering::Relaxed);
         writer.write_slices(FrameType::Append, &head, &request.entries).await?;
