@@ -8,5 +8,6 @@ mod check;
 mod decision;
 mod deletion;
 mod eviction;
+mod position_file;
 
 pub(super) use check::{decide_on_request, delete_on_request, keep_checking, own_report};
