@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use disk::Disk;
 use store::MessageStore;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::floor::{expect_each_kind, fill, pass, send_each_kind};
 use crate::group_retention::fill_disk;
@@ -131,4 +131,33 @@ async fn a_full_replica_keeps_waiting_messages_of_which_only_the_leader_has_anot
     pass(10).await;
     trio.stop_one(FAILING).await;
     assert_stands_in(trio, &halves).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_that_the_log_could_not_record_outlives_the_restart_of_both_voters() {
+    let mut trio = start().await;
+    fill(&trio.client(0), &store(&trio, 0), 3).await;
+    let disk = trio.disk(FULL);
+    disk.set_capacity(Some(disk.space("/".as_ref()).expect("measured").used + 100_000));
+    fill(&trio.client(0), &store(&trio, 0), 2).await;
+    // A leader that cannot commit the first entry of its term proposes nothing.
+    trio.stop_one(FAILING).await;
+    trio.stop_one(0).await;
+    trio.start_again(0).await;
+    let deadline = Instant::now() + Duration::from_secs(80);
+    while [0, FULL].iter().any(|number| store(&trio, *number).commit_log_min() == 0) {
+        assert!(Instant::now() < deadline, "nothing is deleted");
+        sleep(Duration::from_millis(10)).await;
+    }
+    for number in [FULL, 0] {
+        trio.stop_one(number).await;
+    }
+    for number in [FULL, 0] {
+        trio.start_again(number).await;
+    }
+    while !is_sent(&trio).await {
+        assert!(Instant::now() < deadline, "sends fail");
+        pass(4).await;
+    }
+    trio.stop().await;
 }

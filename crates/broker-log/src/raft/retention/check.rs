@@ -10,7 +10,7 @@ use store::DiskPressure;
 
 use super::backfill::Backfill;
 use super::decision::{Report, Reports};
-use super::deletion::delete;
+use super::deletion::{delete, recall_start};
 use super::eviction::Eviction;
 use crate::raft::log_start::LogStart;
 use crate::raft::questions::{Question, Reply};
@@ -26,6 +26,7 @@ const INCOMPLETE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
 pub(in crate::raft) async fn keep_checking(replica: Arc<RaftReplica>) {
+    recall_start(&replica).await;
     let mut changed = replica.log_start.changed.subscribe();
     let (mut backfill, mut logged, mut pause) = (Backfill::default(), String::new(), Duration::ZERO);
     let interval = || replica.config.get().store.clean_interval.duration();

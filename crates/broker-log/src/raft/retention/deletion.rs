@@ -5,11 +5,22 @@
 
 use std::sync::Arc;
 
+use super::position_file::PositionFile;
 use crate::raft::replica::RaftReplica;
-use crate::{OperationError, ReplicaError};
+use crate::{BrokerLog, GroupVersion, OperationError, ReplicaError};
 
 /// The reserve has space for so many copies of the tables: the saved tables, the snapshot, and their growth since the last snapshot.
 const RESERVED_SNAPSHOTS: u64 = 3;
+
+/// Has the start of the log, if this replica deleted up to it before the log had recorded it.
+const START_FILE: &str = "deleted";
+
+/// Learns again that a majority has decided what the last process deleted. Otherwise the group would wait for those segments.
+pub(super) async fn recall_start(replica: &RaftReplica) {
+    let file = PositionFile::of(replica, START_FILE);
+    let start = replica.runtime.blocking(move || file.read()).await;
+    replica.log_start.learn(start.min(replica.segments.start()));
+}
 
 /// Returns the number of deleted segments.
 pub(super) async fn delete(replica: &RaftReplica) -> Result<usize, OperationError> {
@@ -35,8 +46,13 @@ async fn delete_before(replica: &RaftReplica, position: u64) -> Result<usize, Op
     // A restart applies the entries again that the saved tables lack. A save may need more space than the reserve has, so a full
     // disk first loses the segments that need none.
     let second_segment = replica.segments.start() + replica.segments.segment_bytes();
+    let (start, file) = (replica.log_start.get(), PositionFile::of(replica, START_FILE));
+    let is_unrecorded = start > replica.log_start.recorded() && replica.group_version() >= GroupVersion::V5;
     let save = move || {
         let (expired_before, is_full) = (store.expired_before(position), reserve.release_if_short());
+        if is_unrecorded {
+            file.write(start);
+        }
         match applier.saved_position() {
             saved if is_full && saved > second_segment => Ok((saved.min(position), expired_before)),
             _ => applier.save().map(|()| (position, expired_before)),
