@@ -21,6 +21,8 @@ const IDLE_PERIOD: Duration = Duration::from_millis(500);
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A replica that has lost the lead learns within this time which other one has it.
 const LEARNT_WITHIN: Duration = Duration::from_secs(2);
+/// A sync that takes so long may never end.
+const HANGS_AFTER: Duration = Duration::from_secs(5);
 
 impl RaftReplica {
     /// How often this replica gave the lead away, by reason.
@@ -37,7 +39,9 @@ impl RaftReplica {
 
     /// Whether this replica would serve and take messages as a leader, however unhealthy its machine is.
     pub(super) fn can_serve(&self) -> bool {
-        self.missing_bytes() == 0 && self.log.could_lead() && !self.lacks_name()
+        // Such a leader needs all of its followers for a commit.
+        let hangs = self.syncs_apart().is_zero() && self.log.sync_pace().runs_for >= HANGS_AFTER;
+        self.missing_bytes() == 0 && self.log.could_lead() && !self.lacks_name() && !hangs
     }
 
     fn sample(&self) -> Sample {

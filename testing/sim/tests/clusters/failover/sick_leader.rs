@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime::Runtime;
-use sim::world::Cluster;
+use sim::world::{Cluster, address};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use workloads::history::Ended;
@@ -131,5 +131,20 @@ fn a_leader_whose_clock_jumps_hands_over() {
         assert!(took < SECOND, "{took:?}");
         sleep(SECOND).await;
         assert_eq!(reasons(cluster, leader), ["clock_jump"]);
+    });
+}
+
+#[test]
+fn a_leader_whose_syncs_hang_hands_over_to_an_unhealthy_replica_if_it_reaches_no_other() {
+    with_group(async |cluster, leader| {
+        let producer = Producer::start(cluster, leader).await;
+        let (slow, cut_off) = (1 + leader % 3, 1 + (leader + 1) % 3);
+        cluster.machine(slow).runtime().delay_steps(Duration::from_millis(400));
+        sleep(SECOND).await;
+        cluster.network().cut(address(leader), address(cut_off));
+        cluster.machine(leader).runtime().delay_steps(HANGS);
+        let (took, _) = next_leader(cluster, leader).await;
+        assert!(took < 15 * SECOND, "{took:?}");
+        producer.task.abort();
     });
 }
