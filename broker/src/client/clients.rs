@@ -136,6 +136,11 @@ impl Clients {
         self.has_copied.send_replace(true);
     }
 
+    /// Called when a replica starts.
+    pub(super) fn expect_copies(&self) {
+        self.registry.write().copied.expect();
+    }
+
     /// Applies a peer's list of a group's members.
     pub(super) fn copy(&self, group: &str, peer: &str, list: ConsumerConnection) {
         let mut registry = self.registry.write();

@@ -11,9 +11,16 @@ use protocol::body::{Connection, ConsumerConnection};
 use super::consumers::ConsumerSettings;
 use super::subscription::Subscription;
 
+/// The most members that are remembered before their groups are copied.
+const JOINED_MAX: usize = 1 << 16;
+
 /// The copies of one replica, by group. The limits of the peers' registries bound them.
 #[derive(Debug, Default)]
-pub(super) struct CopiedGroups(BTreeMap<String, CopiedGroup>);
+pub(super) struct CopiedGroups {
+    groups: BTreeMap<String, CopiedGroup>,
+    /// While this replica starts: the group and id of each member that has joined here. A peer that starts too may copy it from here.
+    joined: Option<BTreeSet<(String, String)>>,
+}
 
 /// One group, as the peers know it.
 #[derive(Debug)]
@@ -40,14 +47,19 @@ impl CopiedGroup {
 }
 
 impl CopiedGroups {
+    /// From now on, a member that joins here is not copied.
+    pub(super) fn expect(&mut self) {
+        self.joined = Some(BTreeSet::new());
+    }
+
     /// A group, while it has a copied member.
     pub(super) fn get(&self, group: &str) -> Option<&CopiedGroup> {
-        self.0.get(group).filter(|group| !group.members.is_empty())
+        self.groups.get(group).filter(|group| !group.members.is_empty())
     }
 
     /// The groups that have a copied member.
     pub(super) fn names(&self) -> Vec<String> {
-        self.0.keys().filter(|name| self.get(name).is_some()).cloned().collect()
+        self.groups.keys().filter(|name| self.get(name).is_some()).cloned().collect()
     }
 
     /// Applies a peer's list of a group. `connected` has the ids that need no copy. Returns whether a member has left.
@@ -58,10 +70,10 @@ impl CopiedGroups {
         list: ConsumerConnection,
         connected: BTreeSet<String>,
     ) -> bool {
-        if list.connection_set.is_empty() && !self.0.contains_key(name) {
+        if list.connection_set.is_empty() && !self.groups.contains_key(name) {
             return false;
         }
-        let group = self.0.entry(name.to_owned()).or_insert_with(|| CopiedGroup {
+        let group = self.groups.entry(name.to_owned()).or_insert_with(|| CopiedGroup {
             settings: ConsumerSettings {
                 consume_type: list.consume_type.unwrap_or_default(),
                 message_model: list.message_model.unwrap_or_default(),
@@ -81,7 +93,9 @@ impl CopiedGroups {
         let mut listed = BTreeSet::new();
         for connection in list.connection_set {
             let id = connection.client_id.clone();
-            if group.seen.insert(id.clone()) {
+            let has_joined =
+                self.joined.as_ref().is_some_and(|all| all.contains(&(name.to_owned(), id.clone())));
+            if group.seen.insert(id.clone()) && !has_joined {
                 group.members.insert(id.clone(), CopiedMember { connection, listed_by: BTreeSet::new() });
             }
             if let Some(member) = group.members.get_mut(&id) {
@@ -94,11 +108,32 @@ impl CopiedGroups {
         group.members.len() < before
     }
 
-    /// Ends the copy of a member; returns whether there was one.
+    /// Ends the copy of a member that has joined here; returns whether there was one.
     pub(super) fn remove(&mut self, group: &str, client_id: &str) -> bool {
-        self.0.get_mut(group).is_some_and(|group| {
+        if let Some(joined) = self.joined.as_mut().filter(|joined| joined.len() < JOINED_MAX) {
+            joined.insert((group.to_owned(), client_id.to_owned()));
+        }
+        self.groups.get_mut(group).is_some_and(|group| {
             group.seen.insert(client_id.to_owned());
             group.members.remove(client_id).is_some()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_has_joined_and_left_here_is_not_copied_back_from_a_peer() {
+        let mut copied = CopiedGroups::default();
+        copied.expect();
+        copied.remove("G", "departed");
+        let member = |id: &str| Connection { client_id: id.to_owned(), ..Connection::default() };
+        let connection_set = ["departed", "elsewhere"].into_iter().map(member).collect();
+        let list = ConsumerConnection { connection_set, ..ConsumerConnection::default() };
+        copied.apply("G", "peer", list, BTreeSet::new());
+        let ids = Vec::from_iter(copied.get("G").unwrap().members().map(|member| &*member.client_id));
+        assert_eq!(ids, ["elsewhere"]);
     }
 }

@@ -51,6 +51,7 @@ impl PeerConsumers {
     /// Makes the copies, and follows the peers until none is left.
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(replica) = self.log.replica() else { return };
+        self.clients.expect_copies();
         self.until_caught_up(replica).await;
         let mut unasked = BTreeSet::from_iter(replica.others());
         loop {
