@@ -10,16 +10,26 @@ const PROFILE: &str = "sim";
 
 /// Builds `mqsim` with planted bugs; returns where it is.
 pub(super) fn build() -> anyhow::Result<PathBuf> {
-    let status = cargo("build")?.args(["-p", "sim"]).status().context("running cargo")?;
+    let status =
+        cargo("build")?.args(["--profile", PROFILE, "-p", "sim"]).status().context("running cargo")?;
     ensure!(status.success(), "the simulator with planted bugs was not built");
     Ok(target()?.join(PROFILE).join("mqsim"))
 }
 
+/// `cargo test` with planted bugs. The two packages give all tests the same features, so that they share their libraries.
+pub(super) fn cargo_test() -> anyhow::Result<Command> {
+    let mut command = cargo("test")?;
+    command.args(["-p", "features", "-p", "local"]);
+    // A bug may show as a test that never ends.
+    command.args(["--config", "target.'cfg(unix)'.runner = ['timeout', '300']"]);
+    Ok(command)
+}
+
 /// A command of cargo that builds with planted bugs.
-pub(super) fn cargo(subcommand: &str) -> anyhow::Result<Command> {
+fn cargo(subcommand: &str) -> anyhow::Result<Command> {
     let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
-    command.args([subcommand, "--quiet", "--profile", PROFILE, "--features", "disk/planted-bugs"]);
+    command.args([subcommand, "--quiet", "--features", "disk/planted-bugs"]);
     command.arg("--target-dir").arg(target()?);
     Ok(command)
 }

@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Args;
 
 use super::bugs::{Planted, TESTED, bugs};
-use super::build::{build, cargo};
+use super::build::{build, cargo_test};
 use crate::say;
 
 /// The variable that chooses a planted bug.
@@ -70,7 +70,7 @@ pub(crate) fn hunt(hunt: &Hunt) -> anyhow::Result<bool> {
 
 /// Whether the tests with these arguments of `cargo test` pass, with this bug or without any.
 fn passes(test: &str, bug: Option<&str>) -> anyhow::Result<bool> {
-    let mut command = cargo("test")?;
+    let mut command = cargo_test()?;
     command.args(test.split(' ')).env_remove(PLANT).envs(bug.map(|name| (PLANT, name)));
     Ok(command.output().context("running cargo")?.status.success())
 }
