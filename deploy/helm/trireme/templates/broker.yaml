@@ -1,4 +1,9 @@
 {{- $metricsPort := include "trireme.metricsPort" (dict "root" . "component" "broker") }}
+{{- range .Values.addGroups }}
+{{- if ge (trimPrefix "broker-" . | int) (int $.Values.groups) }}
+{{- fail (printf "addGroups has %s, but the last group is broker-%d. Correct the name, or raise groups" . (sub $.Values.groups 1)) }}
+{{- end }}
+{{- end }}
 {{- range $group := until (int .Values.groups) }}
 {{- with $ }}
 {{- $name := printf "%s-broker-%d" (include "trireme.name" .) $group }}
