@@ -69,6 +69,17 @@ jobs:
         env:
           STEP: ${{ inputs.nightly-step }}
         run: .ci/nightly "$STEP"
+      # What a seed or the job's log cannot bring back.
+      - if: ${{ failure() }}
+        uses: actions/upload-artifact@v4
+        with:
+          name: failed-${{ inputs.nightly-step || 'checks' }}
+          path: |
+            jepsen/results
+            target/fuzz/*-crash-*
+            target/fuzz/*-oom-*
+            target/fuzz/*-timeout-*
+          if-no-files-found: ignore
 
   # For development only, so a release does not wait for it.
   macos:
