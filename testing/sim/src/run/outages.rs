@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use workloads::check::{Outage, OutageKind};
 use workloads::history::Recorder;
 
-use crate::world::{Cluster, Group, Starts};
+use crate::world::{Cluster, ELECTION_MAX, Group, Starts};
 
 /// The time between two samples.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -45,7 +45,12 @@ pub(super) async fn during<T>(
             return (done, outages);
         }
         for (group, samples) in &mut names {
-            outages.extend(samples.add(*group, sample(&cluster.lock(), *group), recorder.now()));
+            let (cluster, now) = (cluster.lock(), recorder.now());
+            // During a transfer a leader appends nothing, so only the end of its lease shows when it lost its majority.
+            if samples.last.is_some_and(|last| has_lease_expired(&cluster, *group, last)) {
+                samples.worked = samples.worked.min(now.saturating_sub(ELECTION_MAX.as_micros() as u64));
+            }
+            outages.extend(samples.add(*group, sample(&cluster, *group), now));
         }
     }
 }
@@ -60,6 +65,16 @@ fn sample(cluster: &Cluster, group: Group) -> Option<(Serving, bool)> {
     broker
         .has_lease()
         .then_some((Serving { term: Some(status.term), ..serving }, status.committed == status.last))
+}
+
+/// Whether this process still leads in its term, without a lease.
+fn has_lease_expired(cluster: &Cluster, group: Group, leader: Serving) -> bool {
+    let Some(log) = cluster.machine(leader.machine).broker_of(group).and_then(|broker| broker.raft_log())
+    else {
+        return false;
+    };
+    let status = log.status().borrow().clone();
+    status.ready && Some(status.term) == leader.term && !log.has_lease()
 }
 
 impl Samples {
