@@ -89,7 +89,7 @@ pub fn check(operations: &[Operation], incidents: &Incidents, rules: PopRules) -
         holders.sort_unstable_by_key(|holder| holder.invoked);
         let hidden = hidden.get(place).map_or(&[][..], Vec::as_slice);
         for pair in holders.windows(2) {
-            let mut first = Hold::of(pair[0], pair[1].invoked, hidden, rules);
+            let mut first = Hold::of(pair[0], pair[1], hidden, rules);
             // A consumer that terminates releases its messages.
             first.until = terminated.get(&pair[0].process).map_or(first.until, |at| first.until.min(*at));
             let (value, queue, _) = *place;
@@ -140,19 +140,22 @@ struct Hold<'a> {
 
 impl<'a> Hold<'a> {
     /// What was promised for a delivery before the next one.
-    fn of(operation: &'a Operation, next: u64, hidden: &[&Operation], rules: PopRules) -> Self {
+    fn of(operation: &'a Operation, next: &Operation, hidden: &[&Operation], rules: PopRules) -> Self {
         let (begun, ended) = (operation.invoked, operation.returned.unwrap_or(u64::MAX));
         let mut hold = Self { operation, since: begun, until: begun + rules.invisible_us };
         let is_of_this = |hide: &&&Operation| {
-            hide.process == operation.process && (begun..next.min(ended)).contains(&hide.invoked)
+            hide.process == operation.process && (begun..next.invoked.min(ended)).contains(&hide.invoked)
         };
         for hide in hidden.iter().filter(is_of_this) {
             let Call::Hide { hidden_ms, .. } = hide.call else { continue };
-            let until = hide.invoked + 1_000 * hidden_ms;
+            // A broker counts from the beginning of the current millisecond.
+            let until = hide.invoked + 1_000 * hidden_ms.saturating_sub(1);
+            // A request that arrives after the next holder's acknowledgement succeeds without an effect.
+            let is_overtaken = next.outcome == Outcome::Ok && next.returned <= hide.returned;
             match hide.outcome {
-                Outcome::Ok => (hold.since, hold.until) = (hide.invoked, until),
+                Outcome::Ok if !is_overtaken => (hold.since, hold.until) = (hide.invoked, until),
                 // One of the two times is in force.
-                Outcome::Unknown => hold.until = hold.until.min(until),
+                Outcome::Ok | Outcome::Unknown => hold.until = hold.until.min(until),
                 Outcome::Fail => {}
             }
         }
@@ -326,10 +329,12 @@ mod tests {
             let history = [&history[..], &[hold(1, second, second + 9, Outcome::Ok)]].concat();
             check(&history, faults, RULES).of("two holders")
         };
-        assert_eq!(holders(hide(4_000, Outcome::Ok), 12_999, &calm()), 1);
-        assert_eq!(holders(hide(4_000, Outcome::Ok), 13_000, &calm()), 0);
+        assert_eq!(holders(hide(4_000, Outcome::Ok), 11_999, &calm()), 1);
+        assert_eq!(holders(hide(4_000, Outcome::Ok), 12_000, &calm()), 0);
         assert_eq!(holders(hide(4_000, Outcome::Fail), 5_010, &calm()), 0);
         assert_eq!(holders(hide(4_000, Outcome::Unknown), 5_009, &calm()), 1);
+        let slow = || Operation { returned: Some(9_000), ..hide(4_000, Outcome::Ok) };
+        assert_eq!([5_009, 5_010, 8_995].map(|second| holders(slow(), second, &calm())), [1, 0, 1]);
         // The next leader knows what was hidden some time before the failover.
         let long = || {
             operation(
