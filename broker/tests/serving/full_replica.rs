@@ -92,6 +92,21 @@ async fn a_full_replica_stands_in_for_one_that_only_the_leader_cannot_reach() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_full_replica_stands_in_for_a_leader_whose_disk_hangs() {
+    let trio = start().await;
+    let halves = fill_up(&trio).await;
+    fill(&trio.client(0), &store(&trio, 0), 2).await;
+    trio.hand_over_to(FAILING).await;
+    let hanging = trio.runtime(FAILING).clone();
+    hanging.delay_steps(Duration::from_secs(90));
+    let recovers = async {
+        sleep(Duration::from_secs(60)).await;
+        hanging.delay_steps(Duration::ZERO);
+    };
+    tokio::join!(assert_stands_in(trio, &halves), recovers);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_full_replica_that_only_the_leader_cannot_reach_does_not_count_as_having_space() {
     let trio = start().await;
     fill_up(&trio).await;

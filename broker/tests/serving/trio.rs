@@ -172,10 +172,15 @@ impl Trio {
 
     /// Sets the wall clock of a simulated replica forwards, or back with a negative number.
     pub fn set_clock_forward(&self, number: usize, ms: i64) {
+        self.runtime(number).set_wall_clock_forward(ms);
+    }
+
+    /// The runtime of a simulated replica.
+    pub fn runtime(&self, number: usize) -> &Runtime {
         let Environment::Simulated { runtimes, .. } = &self.place else {
-            panic!("only a simulated clock can be set")
+            panic!("only a simulated replica has a runtime of its own")
         };
-        runtimes[number].set_wall_clock_forward(ms);
+        &runtimes[number]
     }
 
     /// A running replica.

@@ -189,6 +189,13 @@ fn written(replica: &RaftReplica) -> u64 {
     replica.log.status().borrow().last_position
 }
 
+fn unconfirmed(replica: &RaftReplica) -> Vec<u64> {
+    let status = replica.log.status().borrow().clone();
+    let lagging =
+        status.peers.iter().filter(|peer| peer.node != replica.number && peer.matched < status.last);
+    if status.leader == Some(replica.number) { lagging.map(|peer| peer.node).collect() } else { Vec::new() }
+}
+
 /// This replica's report.
 pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report, OperationError> {
     let (store, leads) = (Arc::clone(&replica.store), replica.log.status().borrow().ready);
@@ -197,7 +204,7 @@ pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report,
     let (held, start) = (replica.held(), replica.log_start.get());
     let segments = Arc::clone(&replica.segments);
     let absences = Some(replica.absences.lengths(replica.runtime.now()));
-    let (node, written) = (replica.number, Some(written(replica)));
+    let (node, written, unconfirmed) = (replica.number, Some(written(replica)), unconfirmed(replica));
     let evicted = replica.log_start.evicted_before.load(Ordering::Relaxed).min(held.start);
     let evicted = Some(evicted).filter(|before| *before > start);
     let report = move || {
@@ -212,6 +219,7 @@ pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report,
             start,
             held,
             written,
+            unconfirmed,
             room_until: pressure.is_full.then(|| segments.end()),
             leads,
             is_due: pressure.is_due || (pressure.is_hour && is_on_time),
@@ -242,15 +250,16 @@ async fn collect(replica: &RaftReplica) -> Result<Reports, OperationError> {
     let mut answers = join_all(members.iter().filter(|node| **node != replica.number).map(ask)).await;
     let (log, mut present) = (replica.log_start.get()..replica.held().end, vec![replica.number]);
     let leader = replica.log.status().borrow().leader;
-    let leader_end = match answers.iter().flatten().find(|report| Some(report.node) == leader) {
-        Some(report) => report.written.unwrap_or(report.held.end),
-        None if leader == Some(replica.number) => written(replica),
-        None => 0,
+    let (leader_end, unconfirmed) = match answers.iter().flatten().find(|report| Some(report.node) == leader)
+    {
+        Some(report) => (report.written.unwrap_or(report.held.end), report.unconfirmed.clone()),
+        None if leader == Some(replica.number) => (written(replica), unconfirmed(replica)),
+        None => (0, Vec::new()),
     };
     for report in answers.iter_mut().flatten() {
         report.misses_leader = report.absences.iter().flatten().any(|(node, _)| Some(*node) == leader);
         if replica.absences.stands_still(report.node, report.held.end)
-            && report.lags_despite_deletions(&log, leader_end)
+            && report.lags_despite_deletions(&log, &unconfirmed)
         {
             report.count_as_silent();
         } else {

@@ -30,6 +30,8 @@ pub(in crate::raft) struct Report {
     pub(super) held: Range<u64>,
     /// The end of its log, with the entries that are not committed. Release 0.4.0 does not say.
     pub(super) written: Option<u64>,
+    /// If it leads: the members that have not confirmed its last entry. A hanging disk does not show in their own reports.
+    pub(super) unconfirmed: Vec<u64>,
     /// The end of its last segment, if its disk has no space for another.
     pub(super) room_until: Option<u64>,
     /// Whether it leads, and so has the group's newest settings.
@@ -64,9 +66,11 @@ impl Report {
     }
 
     /// Whether it lacks the end of the group's log, and no deletion in that log would help it.
-    pub(super) fn lags_despite_deletions(&self, applied: &Range<u64>, leader_end: u64) -> bool {
-        // While nothing commits, only the leader's uncommitted entries show who copies.
-        let lags = self.held.end < applied.end || self.written.is_some_and(|end| end < leader_end);
+    pub(super) fn lags_despite_deletions(&self, applied: &Range<u64>, unconfirmed: &[u64]) -> bool {
+        // While nothing commits, only the leader's uncommitted entries show who copies. They prove nothing about an earlier release,
+        // whose report may not show its progress.
+        let lags =
+            self.held.end < applied.end || (self.written.is_some() && unconfirmed.contains(&self.node));
         lags && (!self.is_short || self.misses_leader || self.held.end <= applied.start)
     }
 
@@ -263,6 +267,7 @@ mod tests {
         start: 0,
         held: 0..1_000,
         written: Some(1_000),
+        unconfirmed: Vec::new(),
         room_until: None,
         leads: false,
         is_due: false,
@@ -330,13 +335,17 @@ mod tests {
     #[test]
     fn a_voter_that_answers_and_copies_nothing_counts_as_silent() {
         assert!(
-            HEALTHY.lags_despite_deletions(&(0..1_001), 0)
-                && HEALTHY.lags_despite_deletions(&(0..500), 1_001)
+            HEALTHY.lags_despite_deletions(&(0..1_001), &[])
+                && HEALTHY.lags_despite_deletions(&(0..500), &[0])
         );
-        assert!(!HEALTHY.lags_despite_deletions(&(0..1_000), 1_000));
-        assert!(!short(900).lags_despite_deletions(&(0..2_000), 2_000), "a deletion lets it continue");
+        assert!(!HEALTHY.lags_despite_deletions(&(0..1_000), &[1]));
+        assert!(
+            !Report::of_earlier_release(0).lags_despite_deletions(&(0..1_000), &[0]),
+            "an entry is in flight"
+        );
+        assert!(!short(900).lags_despite_deletions(&(0..2_000), &[0]), "a deletion lets it continue");
         let mut stalled = Report { absences: Some([].into()), ..short(950) };
-        assert!(stalled.lags_despite_deletions(&(1_000..2_000), 2_000));
+        assert!(stalled.lags_despite_deletions(&(1_000..2_000), &[0]));
         stalled.count_as_silent();
         for (seconds, other, decided) in [(59, short(900), 0), (60, short(900), 900), (60, HEALTHY, 0)] {
             let own = Report { absences: Some([(2, Duration::from_secs(seconds))].into()), ..HEALTHY };
