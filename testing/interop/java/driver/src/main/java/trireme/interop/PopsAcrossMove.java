@@ -38,8 +38,12 @@ final class PopsAcrossMove {
         failed = world.ledger();
         running = world.ledger();
         MqAdmin admin = new MqAdmin(world, report);
-        for (String group : List.of("g-stopped", "g-running")) {
-            admin.says(List.of("setConsumeMode", "-b", admin.brokerAddr, "-t", topic, "-g", world.name(group), "-m", "POP"), "success");
+        // RocketMQ's followers copy the mode only now and then, and one of them may lead before that.
+        for (String replica : world.admin().examineTopicRouteInfo(topic).getBrokerDatas().get(0).getBrokerAddrs().values()) {
+            for (String group : List.of("g-stopped", "g-running")) {
+                World.until("the topic at " + replica, WITHIN_MS, () ->
+                    admin.attempt("setConsumeMode", "-b", replica, "-t", topic, "-g", world.name(group), "-m", "POP").contains("success"));
+            }
         }
         send("early");
         Ledger seen = world.ledger();
