@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::replica::RaftReplica;
 use crate::state::encode;
+use crate::{BrokerLog, GroupVersion};
 
 /// How long the target of a leadership transfer may take to say how well it would lead.
 const FITNESS_WITHIN: Duration = Duration::from_millis(500);
@@ -47,6 +48,20 @@ pub(super) enum Reply<T> {
     None,
 }
 
+impl<T: DeserializeOwned> Reply<T> {
+    fn of(outcome: Result<Vec<u8>, AskError>, version: GroupVersion) -> Self {
+        match outcome {
+            Ok(answer) if answer.is_empty() => Self::EarlierRelease,
+            Ok(answer) => {
+                serde_json::from_slice::<Option<T>>(&answer).ok().flatten().map_or(Self::None, Self::Answer)
+            }
+            // A member that dies, or waits for a repair, closes the connection too. From version 5 on, every member knows questions.
+            Err(AskError::NotUnderstood) if version < GroupVersion::V5 => Self::EarlierRelease,
+            Err(_) => Self::None,
+        }
+    }
+}
+
 impl RaftReplica {
     /// The numbers of some members, in rising order.
     pub(super) fn members(&self, is_wanted: impl Fn(&PeerStatus) -> bool) -> Vec<u64> {
@@ -67,13 +82,18 @@ impl RaftReplica {
         question: Question,
         within: Duration,
     ) -> Reply<T> {
-        match self.log.ask_member(node, encode(&question), within).await {
-            Ok(answer) if answer.is_empty() => Reply::EarlierRelease,
-            Ok(answer) => {
-                serde_json::from_slice::<Option<T>>(&answer).ok().flatten().map_or(Reply::None, Reply::Answer)
-            }
-            Err(AskError::NotUnderstood) => Reply::EarlierRelease,
-            Err(AskError::Failed { .. }) => Reply::None,
-        }
+        Reply::of(self.log.ask_member(node, encode(&question), within).await, self.group_version())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_connection_means_an_earlier_release_only_where_one_can_be_a_member() {
+        let reply = |version| Reply::<i64>::of(Err(AskError::NotUnderstood), version);
+        assert!(matches!(reply(GroupVersion::V4), Reply::EarlierRelease));
+        assert!(matches!(reply(GroupVersion::V5), Reply::None));
     }
 }
