@@ -59,7 +59,7 @@ pub(super) async fn drain(field: &Field, source: &str, member: Member) -> Result
 
 async fn drain_queue(wire: &Wire, source: &str, member: Member, queue: u32) -> Result<Drain, String> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
-    let first = ask(deadline, || wire.head(member, queue)).await?;
+    let mut first = ask(deadline, || wire.head(member, queue)).await?;
     let end = ask(deadline, || wire.tail(member, queue)).await?;
     let mut values: Vec<Option<u64>> = Vec::new();
     let mut progress = Instant::now();
@@ -76,11 +76,18 @@ async fn drain_queue(wire: &Wire, source: &str, member: Member, queue: u32) -> R
                 }
                 progress = Instant::now();
             }
+            Ended::Ok(Answer::Batch { min, .. }) if min > next => values.resize((min - first) as usize, None),
             other if progress.elapsed() > DRAIN_TIMEOUT => {
                 return Err(format!("queue {queue} of {source} stops at {next} of {end}: {other:?}"));
             }
             _ => tokio::time::sleep(LOOKS_AGAIN).await,
         }
+    }
+    // Retention may have overtaken the drain, between two pulls or during one.
+    if let Some(hole) = values.iter().rposition(Option::is_none)
+        && first + (hole as u64) < ask(progress + DRAIN_TIMEOUT, || wire.head(member, queue)).await?
+    {
+        first += values.drain(..=hole).len() as u64;
     }
     Ok(Drain { source: source.to_owned(), queue, first, values })
 }
