@@ -48,7 +48,7 @@ const NIGHTLY: &[Row] = &[
     (Mode::Raft, Kind::Log, "power-all", 300, 10_000),
     (Mode::Raft, Kind::Log, "wipe-follower,unmount-follower,stale-follower", 300, 1_000),
     (Mode::Raft, Kind::Log, "bitflip-follower,truncate-follower", 300, 1_000),
-    (Mode::Raft, Kind::Log, "unreadable-follower", 300, 1_000),
+    (Mode::Raft, Kind::Log, "unreadable-follower", 300, 3_000),
     (Mode::Raft, Kind::Log, "fsync-eio-leader,fsync-eio-follower", 300, 1_000),
     (Mode::Raft, Kind::Log, "fsync-slow-leader,fsync-slow-follower", 300, 1_000),
     (Mode::Raft, Kind::Log, "disk-full-leader,disk-full-follower", 300, 1_000),
