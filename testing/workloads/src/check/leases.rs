@@ -35,19 +35,25 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_ordered: 
     let mut finding = Finding::new("leases");
     let calm = calm_periods(faults);
     let mut sent: HashMap<u64, u64> = HashMap::new();
-    let mut disconnects = Vec::new();
+    let (mut disconnects, mut terminations) = (Vec::new(), Vec::new());
     for operation in operations {
         match operation.call {
             Call::Send { value, .. } | Call::SendOrdered { value, .. } => {
                 sent.insert(value, end_of(operation));
             }
-            Call::Disconnect { .. } => disconnects.push(operation.invoked),
+            Call::Disconnect { is_announced } => {
+                disconnects.push(operation.invoked);
+                terminations.extend(is_announced.then_some(operation.invoked));
+            }
             _ => {}
         }
     }
     let is_overdue = |unheld_since: u64, at: u64| {
+        // A consumer that terminates releases a lost delivery before its first lease ends.
+        let is_released = terminations.iter().any(|ended| (*ended + 1..*ended + DELIVERY_US).contains(&at));
+        let visible_by = if is_released { at + FIRST_LEASE_US } else { at };
         calm.iter().any(|calm| {
-            let until = first_loss(&disconnects, unheld_since, (at.min(calm.end), at));
+            let until = first_loss(&disconnects, unheld_since, (at.min(calm.end), visible_by));
             until.saturating_sub(unheld_since.max(calm.start)) > LEASE_US + DELIVERY_US
         })
     };
@@ -190,6 +196,11 @@ mod tests {
         assert_eq!((late(50, 87), late(50, 80), late(50, 95), late(70, 107)), (0, 1, 1, 1));
         let twice = [send(1), disconnect(50), disconnect(87), hold(1, 124..124)];
         assert_eq!(check(&twice, &[], false).of(HIDDEN), 0);
+        let released = |lost| {
+            let terminates = operation(Call::Disconnect { is_announced: true }, 79..79);
+            check(&[send(1), disconnect(lost), terminates, hold(1, 80..80)], &[], false).of(HIDDEN)
+        };
+        assert_eq!((released(50), released(1)), (0, 1));
     }
 
     #[test]
