@@ -324,12 +324,16 @@ final class ConsumeScenarios {
         Collection<MessageQueue> queues = consumer.fetchMessageQueues(topic);
         report.equal(3, queues.size(), "queues of the topic");
         consumer.assign(queues);
+        // A seek that meets a pull's response can make the client skip that batch, so the pulls first get to the end.
+        Ledger first = world.ledger();
+        poll(consumer, first, sent, "assigned");
+        first.expectExactly(sent, report, "assigned queues");
         for (MessageQueue queue : queues) {
             seek(() -> consumer.seekToBegin(queue));
         }
         Ledger ledger = world.ledger();
         poll(consumer, ledger, sent, "assigned");
-        ledger.expectExactly(sent, report, "assigned queues");
+        ledger.expectExactly(sent, report, "after seeking the beginning");
         Map<Integer, Long> perQueue = new HashMap<>();
         ledger.all().forEach(seen -> perQueue.merge(seen.queue(), seen.offset() + 1, Math::max));
         for (MessageQueue queue : queues) {

@@ -230,6 +230,12 @@ final class FeatureScenarios {
         puller.start();
         Collection<MessageQueue> queues = puller.fetchMessageQueues(topic);
         puller.assign(queues);
+        // A seek that meets a pull's response can make the client skip that batch.
+        Ledger beforeSeek = world.ledger();
+        World.until("the pulls to reach the end", World.TIMEOUT_MS, () -> {
+            puller.poll(200).forEach(message -> beforeSeek.take(message, "from the beginning"));
+            return beforeSeek.holdsAll(young);
+        });
         for (MessageQueue queue : queues) {
             report.equal(0L, puller.offsetForTimestamp(queue, 0L), "offset of the beginning of time");
             long offset = puller.offsetForTimestamp(queue, time);
