@@ -97,6 +97,7 @@ impl Image {
         tool::run(&["e2fsck", "-fp", &file.display().to_string()])?;
         tool::run(&["resize2fs", &file.display().to_string()])?;
         self.mount()?;
+        release_reserve(&self.mount);
         let copied = scratch.join(lost).display().to_string();
         tool::run(&["cp", "-a", &copied, &name.display().to_string()])?;
         tool::run(&["sync", "-f", &name.display().to_string()])?;
@@ -156,10 +157,7 @@ fn copy_all(from: &Path, to: &Path) -> Result<()> {
 /// Fills a file system to the last block, and returns the files that fill it.
 fn fill(mount: &Path) -> Vec<PathBuf> {
     // ext4's reserved blocks would become available when the disk has grown.
-    if let Ok(device) = tool::run(&["findmnt", "-no", "SOURCE", &mount.display().to_string()]) {
-        let device = device.trim().trim_start_matches("/dev/");
-        let _ = std::fs::write(format!("/sys/fs/ext4/{device}/reserved_clusters"), "0");
-    }
+    release_reserve(mount);
     let mut files = Vec::new();
     for bytes in ["64M", "4M", "256K", "4K"] {
         loop {
@@ -173,6 +171,14 @@ fn fill(mount: &Path) -> Vec<PathBuf> {
     }
     files.retain(|file| file.exists());
     files
+}
+
+/// Lets files use the up to 16 MiB that ext4 reserves at each mount.
+fn release_reserve(mount: &Path) {
+    if let Ok(device) = tool::run(&["findmnt", "-no", "SOURCE", &mount.display().to_string()]) {
+        let device = device.trim().trim_start_matches("/dev/");
+        let _ = std::fs::write(format!("/sys/fs/ext4/{device}/reserved_clusters"), "0");
+    }
 }
 
 fn make_file_system(file: &Path) -> Result<()> {
