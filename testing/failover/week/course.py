@@ -53,7 +53,7 @@ def live(plan: Plan) -> Outcome:
     ends = [*(period.start for period in periods[1:]), time.monotonic()]
     periods = [replace(period, end=end) for period, end in zip(periods, ends, strict=False)]
     costs = [cost_of(period, traffic.messages, plan.clients) for period in periods]
-    return Outcome(costs, stuck + missed_targets(costs))
+    return Outcome(costs, stuck + missed_targets(costs, week.names_added))
 
 
 def go_through(week: Week, names: list[str], periods: list[Period]) -> None:

@@ -7,7 +7,7 @@ import signal
 import time
 import uuid
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -36,6 +36,8 @@ class Week:
     traffic: Traffic
     random: Random
     package: Path
+    # When `addBroker` ended.
+    names_added: list[float] = field(default_factory=list)
 
     def any_leader(self) -> Machine:
         """A machine that leads a Raft group: clients would not miss another one."""
@@ -153,6 +155,7 @@ def add_and_drain(week: Week) -> None:
     week.site.operate(
         follow("operate/brokers.md", "Add brokers"), {"brokerPermission": f"{SMALL_FILES}brokerPermission"}
     )
+    week.names_added.append(time.monotonic())
     week.applications.resume_transaction_checks()
     week.wait_for_queue("broker-d/")
     week.site.operate(follow("operate/brokers.md", "Remove brokers"))

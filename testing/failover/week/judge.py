@@ -8,6 +8,10 @@ from typing import NamedTuple
 from .history import KINDS, Cause, Message, Period, topic_of
 
 REPEATED_SHARE_MAX = 0.01
+# A remoting consumer refreshes its routes and sends heartbeats every 30 s, and rebalances every 20 s.
+NEW_NAME_SECONDS = 80
+# It commits its offsets so often.
+UNCOMMITTED_SECONDS = 5
 # The applications ask for 5 s, and Python rounds down to whole ones.
 DELAY_SECONDS_MIN = 3.5
 
@@ -80,7 +84,15 @@ def cost_of(period: Period, messages: list[Message], clients: list[str]) -> Cost
     )
 
 
-def missed_targets(costs: list[Cost]) -> list[str]:
+def is_repeated_by_new_name(message: Message, names_added: list[float]) -> bool:
+    """A new broker name lists only the members that have found it, and these then take the others' queues too."""
+    is_remoting, first, last = bool(message.queue), message.handled[0], message.handled[-1]
+    is_soon = any(added - UNCOMMITTED_SECONDS <= first and last < added + NEW_NAME_SECONDS for added in names_added)
+    # An ordered queue has a lock.
+    return is_remoting and is_soon and message.kind != "ordered"
+
+
+def missed_targets(costs: list[Cost], names_added: list[float]) -> list[str]:
     missed = []
     for cost in costs:
         event = cost.period.event
@@ -92,8 +104,9 @@ def missed_targets(costs: list[Cost]) -> list[str]:
         }
         if cost.period.cause is Cause.SERVERS:
             wrong["refused"] = cost.refused
-            if len(cost.repeated) >= REPEATED_SHARE_MAX * cost.acknowledged:
-                wrong["repeated"] = cost.repeated
+            repeated = [m for m in cost.repeated if not is_repeated_by_new_name(m, names_added)]
+            if len(repeated) >= REPEATED_SHARE_MAX * cost.acknowledged:
+                wrong["repeated"] = repeated
         missed += [f"{event}: {len(found)} {what}, such as {found[0]}" for what, found in wrong.items() if found]
         missed += [f"{event}: no send to {topic} succeeded" for topic in cost.idle_topics]
     return missed + [f"at the end the doctor finds {rule}" for cost in costs[-1:] for rule in cost.period.findings]

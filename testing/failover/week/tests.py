@@ -13,6 +13,7 @@ class Judge(unittest.TestCase):
 
     def setUp(self) -> None:
         self.periods = [Period("crash", Cause.FAULT, 0, 50), Period("upgrade", Cause.SERVERS, 50, 100)]
+        self.names_added: list[float] = []
         self.topics = {
             kind: [Message("go", kind, n, n % 2, "accept", n, n + 0.25, None, n + 0.5, [n + 0.5]) for n in range(100)]
             for kind in KINDS
@@ -25,7 +26,7 @@ class Judge(unittest.TestCase):
         return [cost_of(period, messages, ["go"]) for period in self.periods]
 
     def expect(self, *missed: str) -> None:
-        self.assertEqual(missed_targets(self.costs()), list(missed))
+        self.assertEqual(missed_targets(self.costs(), self.names_added), list(missed))
 
     def test_a_message_that_no_handler_completes_is_lost_if_it_was_stored(self) -> None:
         for kind in KINDS:
@@ -63,6 +64,21 @@ class Judge(unittest.TestCase):
         self.expect()
         self.topics["plain"][8].handled.append(60)
         self.expect("upgrade: 2 repeated, such as orders-go-plain 7")
+
+    def test_a_new_broker_name_excuses_only_prompt_repeats_of_unordered_remoting_consumers(self) -> None:
+        for kind, queue, added, is_excused in [
+            ("plain", "broker-a/0", 17, True),
+            ("plain", "broker-a/0", 16, False),
+            ("plain", "broker-a/0", 95, False),
+            ("plain", "", 17, False),
+            ("ordered", "broker-a/0", 17, False),
+        ]:
+            self.setUp()
+            self.names_added = [added]
+            for message in self.topics[kind][88:90]:
+                message.queue = queue
+                message.handled.append(96)
+            self.expect(*([] if is_excused else [f"upgrade: 2 repeated, such as orders-go-{kind} 88"]))
 
     def test_a_later_fault_does_not_hide_what_a_planned_step_repeats(self) -> None:
         self.periods = [Period("upgrade", Cause.SERVERS, 0, 50), Period("crash", Cause.FAULT, 50, 100)]
