@@ -91,6 +91,43 @@ fn a_crash_sets_an_offset_back_once_and_by_its_last_seconds_only() {
 }
 
 #[test]
+fn a_crash_undoes_only_a_change_of_a_topic_that_the_disk_has_just_refused() {
+    let run = |outcome, error: Option<&str>, last| {
+        let change = Operation { error: error.map(str::to_owned), ..write(6, 3, 4, outcome) };
+        let mut run =
+            [write(5, 1, 2, Outcome::Ok), change, read(Some(6), 6, 7), read(last, 9_000_000, 9_000_001)];
+        for operation in &mut run {
+            if let Call::Write { key, .. } | Call::Read { key } = &mut operation.call {
+                *key = Key::queues("TopicA");
+            }
+        }
+        run
+    };
+    let full = Some("1 cannot write topics.json.tmp: no storage space");
+    let undone = run(Outcome::Unknown, full, Some(5));
+    assert_eq!(
+        [5, 8, 7_000_000].map(|at| is_valid_with(&undone, OutageKind::Crash, at)),
+        [false, true, false]
+    );
+    assert!(
+        !is_valid_with(&undone, OutageKind::Restart, 8) && !is_valid_with(&undone, OutageKind::Failover, 8)
+    );
+    for wrong in [
+        run(Outcome::Ok, None, Some(5)),
+        run(Outcome::Unknown, Some("timed out"), Some(5)),
+        run(Outcome::Unknown, full, None),
+    ] {
+        assert!(!is_valid_with(&wrong, OutageKind::Crash, 8), "{wrong:?}");
+    }
+    let replacing = Operation {
+        call: Call::Write { key: Key::queues("TopicA"), value: 7 },
+        ..write(7, 5, 5, Outcome::Ok)
+    };
+    let stale = [&run(Outcome::Unknown, full, Some(7))[..], &[replacing]].concat();
+    assert!(!is_valid_with(&stale, OutageKind::Crash, 8));
+}
+
+#[test]
 fn a_search_that_is_too_long_is_unknown_and_not_a_pass() {
     let run: Vec<_> = (0..20).map(|value| write(value, 2 * value, 2 * value + 1, Outcome::Ok)).collect();
     let limits = SearchLimits { operations_max: 10, timeout: Duration::from_secs(1) };
