@@ -159,8 +159,9 @@ final class AdminScenarios {
         String running = admin.says(List.of("consumerStatus", "-g", group, "-i", client), topic);
         report.has(running, "Consumer RT&TPS", "consumerStatus of one client");
         admin.saysSoon(List.of("consumerProgress"), group.length() > 32 ? group.substring(0, 20) : group);
-        String progress = admin.saysSoon(List.of("consumerProgress", "-g", group), "Diff Total: 0");
-        report.has(progress, topic, "consumerProgress");
+        // Until the first commit the table lacks the topic, and its total is 0 too.
+        admin.saysSoon(List.of("consumerProgress", "-g", group), topic);
+        admin.saysSoon(List.of("consumerProgress", "-g", group), "Diff Total: 0");
         String nobody = admin.attempt("consumerConnection", "-g", world.name("nobody"));
         report.expect(nobody.contains("CODE: 206") || nobody.contains("CODE: 17"),
             "consumerConnection of a group that is not online: " + Report.shorten(nobody));
