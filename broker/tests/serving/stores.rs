@@ -185,7 +185,9 @@ async fn killed_stores_with_held_units_and_a_journal_open_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_of_group_version_2_opens_whole_with_the_settings_of_its_group() {
     let peers = format!("n0-127.0.0.1:{}", free_port());
-    let served = start_in(&directory_with(include_bytes!("../stores/raft-format4")), &alone(&peers)).await;
+    // The group's retention time overrides that of the file, so a retention check could delete these old messages.
+    let keys = [alone(&peers), vec![("cleanResourceInterval", "3600000")]].concat();
+    let served = start_in(&directory_with(include_bytes!("../stores/raft-format4")), &keys).await;
     assert_eq!(served.broker.parts().config.get().store.file_reserved.0, 720);
     is_whole(&served, &["soon", "committed", "last", "last of all"], true).await;
     has_an_open_transaction(&served).await;
