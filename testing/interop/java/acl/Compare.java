@@ -7,7 +7,9 @@ import java.util.Random;
 import java.util.TreeMap;
 import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
+import org.apache.rocketmq.common.MQVersion;
 import org.apache.rocketmq.remoting.RemotingClient;
+import org.apache.rocketmq.remoting.exception.RemotingException;
 import org.apache.rocketmq.remoting.netty.NettyClientConfig;
 import org.apache.rocketmq.remoting.netty.NettyRemotingClient;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
@@ -38,6 +40,11 @@ public final class Compare {
     }
 
     public static void main(String[] args) throws Exception {
+        // The clients' threads would keep the process alive.
+        Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
+            error.printStackTrace();
+            System.exit(1);
+        });
         Compare compare = new Compare(Long.parseLong(args[1]));
         int requests = Integer.parseInt(args[2]);
         List<String> brokers = List.of(args[3], args[4]);
@@ -126,11 +133,17 @@ public final class Compare {
             return made;
         });
         RemotingCommand command = RemotingCommand.createRequestCommand(asked.code(), null);
+        // Without a version this is a client of RocketMQ 4, whose refused offset queries get no response (docs/adr/0075).
+        command.setVersion(MQVersion.CURRENT_VERSION);
         command.setExtFields(new HashMap<>(asked.fields()));
         if (!asked.body().isEmpty()) {
             command.setBody(asked.body().getBytes("UTF-8"));
         }
-        return client.invokeSync(broker, command, 20_000);
+        try {
+            return client.invokeSync(broker, command, 20_000);
+        } catch (RemotingException error) {
+            throw new IllegalStateException(broker + " did not answer " + asked + " of " + name, error);
+        }
     }
 
     private List<String> createUsers(List<String> brokers) throws Exception {

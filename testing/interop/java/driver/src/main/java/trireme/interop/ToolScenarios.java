@@ -126,9 +126,9 @@ final class ToolScenarios {
                 .replace(admin.brokerAddr, "ADDRESS");
             boolean isOfFigures = command.get(0).equals("brokerStatus");
             String theirs = admin.attempt(command.toArray(new String[0]));
-            Files.writeString(directory.resolve(name + ".theirs"), isOfFigures ? figures(theirs) : plain(theirs));
+            Files.writeString(directory.resolve(name + ".theirs"), isOfFigures ? figures(theirs) : plain(theirs, topic));
             String ours = ours(world, command);
-            Files.writeString(directory.resolve(name + ".ours"), isOfFigures ? figures(ours) : plain(ours));
+            Files.writeString(directory.resolve(name + ".ours"), isOfFigures ? figures(ours) : plain(ours, topic));
         }
     }
 
@@ -184,13 +184,13 @@ final class ToolScenarios {
     }
 
     /** Lines in order, with a word for everything that no two runs share. */
-    private static String plain(String said) {
+    private static String plain(String said, String topic) {
         String plain = said
             .replaceAll("\\d{4}-\\d\\d-\\d\\d \\d\\d:\\d\\d:\\d\\d(,\\d{3})?", "TIME")
             .replaceAll("\\b1[0-9]{12}\\b", "MILLIS")
             .replaceAll("\\b[0-9A-F]{32,}\\b", "ID")
             .replaceAll("127\\.0\\.0\\.1:\\d+", "ADDRESS")
-            .replaceAll("V\\d_\\d_\\d|Trireme_[0-9.]+", "VERSION")
+            .replaceAll("V\\d_\\d_\\d|Trireme_RMQ[0-9.]+_[0-9.]+", "VERSION")
             .replaceAll("\\d+\\.\\d+", "NUMBER")
             .replaceAll("\\b\\d+ms\\b", "MILLIS")
             // Where a message lies depends on what else a log holds: that of a group has more.
@@ -206,19 +206,19 @@ final class ToolScenarios {
             Arrays.sort(members);
             return Matcher.quoteReplacement("{" + String.join(", ", members) + "}");
         });
-        String[] lines = plain.lines().map(String::strip).filter(ToolScenarios::counts).sorted().toArray(String[]::new);
+        String[] lines = plain.lines().map(String::strip).filter(line -> counts(line, topic)).sorted().toArray(String[]::new);
         return String.join("\n", lines) + "\n";
     }
 
     /** Whether a line is about the state that was made, and not about a moment or about RocketMQ's inner life. */
-    private static boolean counts(String line) {
+    private static boolean counts(String line, String topic) {
         return !line.isEmpty()
             && !line.startsWith("SLF4J") && !line.startsWith("RocketMQLog")
             // Topics of features that ours does not have.
             && !line.startsWith("rmq_sys_")
             // Whether a consumer has pulled from its retry queue yet.
             && !line.startsWith("%RETRY%")
-            // RocketMQ's broker takes a topic for a group that consumes it, and its tool then prints an exception.
-            && !line.contains("trackType=UNKNOWN") && !line.startsWith("See https://rocketmq.apache.org");
+            // RocketMQ's broker takes a topic for a group that consumes it. Both tools then print an error for that group.
+            && !line.contains("[consumerGroup=" + topic + ",") && !line.startsWith("See https://rocketmq.apache.org");
     }
 }
