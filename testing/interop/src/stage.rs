@@ -202,7 +202,9 @@ impl<'a> Stage<'a> {
     /// Starts the brokers of one broker name together, and waits for their master or leader.
     pub(crate) fn add_all(&mut self, servers: Vec<Server>) -> anyhow::Result<()> {
         self.start_together(servers)?;
-        self.leader().map(|_| ())
+        self.leader()?;
+        // A name server lists a replica as id 0 before a new group has its first leader, who creates the system topics.
+        retrying("the routes of the system topics", || wire::route(self.namesrv, "SELF_TEST_TOPIC")).map(drop)
     }
 
     /// Keeps several servers that must start together: a replica group has no leader before its second member.
