@@ -238,15 +238,15 @@ final class TransactionScenarios {
         boolean isVersion4 = figures.get("brokerVersionDesc").startsWith("V4_");
         report.expect(World.within(World.TIMEOUT_MS, () -> isVersion4
             ? puller.maxOffset(lists) >= listsBefore + ended.size()
-            : listed(puller, lists).containsAll(ended)), "every ended transaction is listed");
+            : listed(world, puller, lists).containsAll(ended)), "every ended transaction is listed");
     }
 
-    private static Set<Long> listed(DefaultMQPullConsumer puller, MessageQueue lists) throws Exception {
+    private static Set<Long> listed(World world, DefaultMQPullConsumer puller, MessageQueue lists) throws Exception {
         Set<Long> listed = new HashSet<>();
         for (long offset = 0; offset < puller.maxOffset(lists);) {
             var pulled = puller.pull(lists, "*", offset, 32);
             for (MessageExt list : pulled.getMsgFoundList() == null ? List.<MessageExt>of() : pulled.getMsgFoundList()) {
-                for (String half : new String(list.getBody(), StandardCharsets.UTF_8).split(",")) {
+                for (String half : new String(world.read(list), StandardCharsets.UTF_8).split(",")) {
                     listed.add(Long.parseLong(half));
                 }
             }
