@@ -95,6 +95,8 @@ final class ToolScenarios {
 
         String id = last.getMsgId();
         String offsetId = last.getOffsetMsgId();
+        // This shows the log's length. The trace below holds a duration as text, so its length varies.
+        askBothTools(world, admin, topic, List.of("haStatus", "-b", admin.brokerAddr), directory);
         List<List<String>> commands = List.of(
             List.of("clusterList"),
             List.of("topicList"),
@@ -116,20 +118,23 @@ final class ToolScenarios {
             List.of("printMsgByQueue", "-t", topic, "-a", admin.brokerName, "-i", "2", "-p", "true", "-d", "true"),
             List.of("brokerConsumeStats", "-b", admin.brokerAddr),
             List.of("consumerProgress"),
-            List.of("haStatus", "-b", admin.brokerAddr),
             List.of("printMsg", "-t", topic),
             List.of("producer", "-b", admin.brokerAddr),
             List.of("queryMsgTraceById", "-i", traced(admin, topic)),
             List.of("updateTopicPerm", "-b", admin.brokerAddr, "-t", topic, "-p", "6"));
         for (List<String> command : commands) {
-            String name = String.join(" ", command).replaceAll("\\b[0-9A-F]{32,}\\b", "ID")
-                .replace(admin.brokerAddr, "ADDRESS");
-            boolean isOfFigures = command.get(0).equals("brokerStatus");
-            String theirs = admin.attempt(command.toArray(new String[0]));
-            Files.writeString(directory.resolve(name + ".theirs"), isOfFigures ? figures(theirs) : plain(theirs, topic));
-            String ours = ours(world, command);
-            Files.writeString(directory.resolve(name + ".ours"), isOfFigures ? figures(ours) : plain(ours, topic));
+            askBothTools(world, admin, topic, command, directory);
         }
+    }
+
+    private static void askBothTools(World world, MqAdmin admin, String topic, List<String> command, Path directory) throws Exception {
+        String name = String.join(" ", command).replaceAll("\\b[0-9A-F]{32,}\\b", "ID")
+            .replace(admin.brokerAddr, "ADDRESS");
+        boolean isOfFigures = command.get(0).equals("brokerStatus");
+        String theirs = admin.attempt(command.toArray(new String[0]));
+        Files.writeString(directory.resolve(name + ".theirs"), isOfFigures ? figures(theirs) : plain(theirs, topic));
+        String ours = ours(world, command);
+        Files.writeString(directory.resolve(name + ".ours"), isOfFigures ? figures(ours) : plain(ours, topic));
     }
 
     private static String save(URL page, Path file) throws Exception {
