@@ -111,8 +111,11 @@ fn hand_over(
     // Message ids hold the broker's port, so that all brokers of this store must have the same.
     let port = ports::take()?;
     let mut previous: Option<(usize, &Flavour)> = None;
+    // The manual asks for this setting where RocketMQ 4 may open the store: it reads one ended transaction from each record.
+    let has_version_4 = brokers.contains(&Flavour::Java("4.9.7"));
+    let keys = Vec::from_iter(has_version_4.then(|| ("transactionOpMsgMaxSize", "20".to_owned())));
     for (nth, flavour) in brokers.iter().enumerate() {
-        let server = stage.broker("broker", row.actual(flavour, run.reference), port, &store, &[]);
+        let server = stage.broker("broker", row.actual(flavour, run.reference), port, &store, &keys);
         stage.add(server)?;
         if let Some((chapter, writer)) = previous {
             let mut options = chapter_options(stage, chapter, end, index_carries_over(writer, flavour));
