@@ -215,7 +215,11 @@ impl Phase<'_> {
             cluster.lock().machine_mut(outsider).swap_disk(volume);
         }
         let committed = majority.iter().filter_map(|number| status(cluster, *number)?.committed).max();
+        let (returned, is_late_mount) = (Instant::now(), self.plan.comeback == Comeback::LateMount);
         let votes = |_: &Canary| {
+            if is_late_mount {
+                operator::grow_disk_of_learner(&cluster.lock(), outsider, returned);
+            }
             let is_voter = |status: Status| {
                 status.applied > committed
                     && !status.may_not_vote

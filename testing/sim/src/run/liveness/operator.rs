@@ -16,6 +16,8 @@ use crate::world::{Cluster, Group, SEGMENT_BYTES};
 const LOOKS_AGAIN: Duration = Duration::from_millis(500);
 /// A follower that can evict has done so by then.
 const ACTS_AFTER: Duration = Duration::from_secs(6);
+/// A replica whose disk holds the log has its vote by then.
+const LEARNER_STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// Runs until it is dropped.
 pub(super) async fn grow_needed_disks(cluster: &Mutex<Cluster>, sizes: &Mutex<[DiskSize; 3]>) -> Infallible {
@@ -37,6 +39,23 @@ pub(super) async fn grow_needed_disks(cluster: &Mutex<Cluster>, sizes: &Mutex<[D
             *size = larger;
             size.approach(cluster.machine(full));
         }
+    }
+}
+
+/// The group deletes nothing for a replica without a vote, so a disk that is too small for the voters' log has to grow.
+pub(super) fn grow_disk_of_learner(cluster: &Cluster, learner: u8, returned: Instant) {
+    let is_stuck = || {
+        let leader = cluster.leader()?;
+        let status = cluster.machine(leader).broker()?.raft_log()?.status().borrow().clone();
+        let is_voter = status.peers.iter().find(|peer| peer.node == u64::from(learner))?.is_voter;
+        let disk = |number| ReplicaDisk::of(cluster, Group::FIRST, number);
+        Some(
+            !is_voter && disk(leader)?.needed_before() == 0 && disk(learner)?.space.available < SEGMENT_BYTES,
+        )
+    };
+    if returned.elapsed() >= LEARNER_STUCK_AFTER && is_stuck() == Some(true) {
+        tracing::info!(machine = learner, "the operator grows the disk of a replica without a vote");
+        cluster.machine(learner).disk().set_capacity(None);
     }
 }
 
