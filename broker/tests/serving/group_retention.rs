@@ -370,6 +370,33 @@ async fn an_incomplete_replica_without_room_says_so_and_is_refused_the_leadershi
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_incomplete_leader_hands_over_to_a_complete_replica_although_its_disk_is_full() {
+    let mut was_elected = false;
+    for (incomplete, full) in [(1, 2), (2, 1)] {
+        let mut trio = filled(&[("cleanFileForciblyEnable", "false")]).await;
+        remove_oldest(&mut trio, incomplete, 2).await;
+        fill_disk(&trio, incomplete, 70);
+        trio.start_again(incomplete).await;
+        fill_disk(&trio, full, 100);
+        sleep(CHECKS).await;
+        let term = status(&trio, full).await.term;
+        trio.stop_one(0).await;
+        sleep(CHECKS).await;
+        assert!(trio.leads(full).await, "replica {full}");
+        let elections = status(&trio, full).await.term - term;
+        assert!(elections <= 2, "{elections} elections");
+        was_elected |= elections == 2;
+        assert_eq!(stored(&trio.client(incomplete)).await.len(), MESSAGES);
+        trio.disk(incomplete).set_capacity(None);
+        sleep(CHECKS).await;
+        assert!(trio.leads(incomplete).await, "replica {incomplete} has room, and the whole log again");
+        assert_eq!(deleted(&trio), [0; 3]);
+        trio.stop().await;
+    }
+    assert!(was_elected, "the incomplete replica never had the leadership");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_upgrade_continues_past_the_replica_whose_full_disk_has_deleted_most() {
     async fn is_ready(trio: &Trio, number: usize) -> bool {
         trio.client(number).call(RemotingCommand::request(RequestCode::Ready)).await.code == 0

@@ -1,8 +1,8 @@
 //! A leader whose disk is full transfers the leadership to a follower whose disk has room.
 //!
 //! Sends that would be refused for lack of room are parked until it is known whether another replica has some. Leadership cannot
-//! swing back and forth: only a replica with room receives it, and such a replica keeps it. A group without room anywhere stays as
-//! it is, and refuses messages at once.
+//! swing back and forth: a leader with the whole log hands over only to a replica with room, and such a replica keeps it. A group
+//! without room anywhere stays as it is, and refuses messages at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use raft_log::GroupError;
 
 use super::machine_health::Ailment;
+use super::questions::Fitness;
 use super::replica::RaftReplica;
 use super::room_search::Search;
 use crate::Leadership;
@@ -57,12 +58,16 @@ pub(super) async fn keep_leading_where_there_is_room(replica: Arc<RaftReplica>) 
 }
 
 /// Transfers the leadership to the first voter that can lead and accepts it. Returns that voter, or `None` when none can. A voter whose
-/// machine is not well gets it only from a leader that cannot serve.
+/// machine is not well gets it only from a leader that cannot serve, and one without room only from a leader whose log is incomplete.
 pub(super) async fn move_away(replica: &RaftReplica) -> Result<Option<u64>, GroupError> {
     let (mut targets, mut outcome) = (replica.log.able_to_lead().await?, Ok(None));
     if targets.is_empty() && !replica.can_serve() {
         for node in replica.log.other_voters() {
-            targets.extend(replica.fitness_of(node).await.filter(|fitness| fitness.can_serve).map(|_| node));
+            match replica.fitness_of(node).await {
+                Some(fitness) if fitness.can_serve => targets.insert(0, node),
+                Some(fitness) if has_more_of_log(replica, node, &fitness) => targets.push(node),
+                Some(_) | None => {}
+            }
         }
     }
     for target in targets {
@@ -72,4 +77,12 @@ pub(super) async fn move_away(replica: &RaftReplica) -> Result<Option<u64>, Grou
         }
     }
     outcome
+}
+
+/// Whether that voter has the whole log and this leader has not. Even on a full disk, such a voter can serve consumers, and move the
+/// waiting messages that hold a deletion back. It must have the last entry, because a full disk cannot catch up during a transfer.
+fn has_more_of_log(replica: &RaftReplica, node: u64, fitness: &Fitness) -> bool {
+    let status = replica.log.status().borrow().clone();
+    let has_last_entry = status.peers.iter().any(|peer| peer.node == node && peer.matched >= status.last);
+    replica.missing_bytes() > 0 && fitness.missing_bytes == 0 && has_last_entry
 }
