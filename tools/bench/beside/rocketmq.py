@@ -15,8 +15,9 @@ JAVA = ["java", "-Xms2g", "-Xmx2g", "-XX:+UseG1GC", "-XX:G1HeapRegionSize=16m", 
         "--add-opens=java.base/java.nio=ALL-UNNAMED", "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED",
         "--add-exports=java.base/jdk.internal.ref=ALL-UNNAMED", "-Duser.home=.", "-Drocketmq.home.dir=.",
         "-cp", ROOT / f"testing/interop/java/target/proxy-{VERSION}/lib/*"]
-# With fast failure, sends that have waited 200 ms for a thread are refused.
-KEYS = {"brokerFastFailureEnable": "false"}
+# With fast failure, sends that have waited 200 ms for a thread are refused. No load has timers, and the flush of an
+# idle timer wheel can take half a core in each broker.
+KEYS = {"brokerFastFailureEnable": "false", "timerWheelEnable": "false"}
 # Source: RocketMQ `conf/dledger`, and the announcement of 4.8.0 for replication in batches.
 DLEDGER = {"sendMessageThreadPoolNums": 16, "enableBatchPush": "true"}
 
