@@ -202,6 +202,8 @@ final class ToolScenarios {
             .replaceAll("(commitLogOffset=|CommitLog Offset:\\s*|physicOffset=)\\d+", "$1POSITION")
             // How far the delivery of timers is behind, in seconds and in messages.
             .replaceAll("\\b\\d+-\\d+\\(", "BEHIND(")
+            // The list of all groups prints a rate without decimals.
+            .replaceAll("(PUSH +CLUSTERING +)\\d+", "$1NUMBER")
             // One of the tools forgets to end the line.
             .replace("MessageTrack [", "\nMessageTrack [")
             .replaceAll("[ \\t]+", " ");
