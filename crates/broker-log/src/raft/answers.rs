@@ -56,6 +56,7 @@ async fn keep_answering(replica: Arc<RaftReplica>, mut waiting: mpsc::Receiver<A
                 missing_bytes: replica.missing_bytes(),
                 clock_ahead_ms: replica.clock_ahead_ms(),
                 can_serve: replica.can_serve(),
+                is_full: !replica.log.has_room(),
             }),
             Question::Retention => encode(&retention::own_report(replica).await.ok()),
         };

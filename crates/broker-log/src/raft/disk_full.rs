@@ -60,17 +60,25 @@ pub(super) async fn keep_leading_where_there_is_room(replica: Arc<RaftReplica>) 
 /// Transfers the leadership to the first voter that can lead and accepts it. Returns that voter, or `None` when none can. A voter whose
 /// machine is not well gets it only from a leader that cannot serve, and one without room only from a leader whose log is incomplete.
 pub(super) async fn move_away(replica: &RaftReplica) -> Result<Option<u64>, GroupError> {
-    let (mut targets, mut outcome) = (replica.log.able_to_lead().await?, Ok(None));
-    if targets.is_empty() && !replica.can_serve() {
-        for node in replica.log.other_voters() {
-            match replica.fitness_of(node).await {
-                Some(fitness) if fitness.can_serve => targets.insert(0, node),
-                Some(fitness) if has_more_of_log(replica, node, &fitness) => targets.push(node),
-                Some(_) | None => {}
-            }
+    let well = replica.log.able_to_lead().await?;
+    let outcome = transfer_to_first(replica, &well).await;
+    if matches!(outcome, Ok(Some(_))) || replica.can_serve() {
+        return outcome;
+    }
+    let mut others = Vec::new();
+    for node in replica.log.other_voters().into_iter().filter(|node| !well.contains(node)) {
+        match replica.fitness_of(node).await {
+            Some(fitness) if fitness.can_serve => others.insert(0, node),
+            Some(fitness) if fitness.is_full && has_more_of_log(replica, node, &fitness) => others.push(node),
+            Some(_) | None => {}
         }
     }
-    for target in targets {
+    if others.is_empty() { outcome } else { transfer_to_first(replica, &others).await }
+}
+
+async fn transfer_to_first(replica: &RaftReplica, targets: &[u64]) -> Result<Option<u64>, GroupError> {
+    let mut outcome = Ok(None);
+    for &target in targets {
         match replica.transfer_leadership(Some(target), TRANSFER_WITHIN).await {
             Ok(()) => return Ok(Some(target)),
             Err(error) => outcome = Err(error),
