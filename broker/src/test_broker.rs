@@ -13,7 +13,7 @@ use crate::error::BrokerError;
 use crate::log::{Leadership, fence};
 use crate::state::TableId;
 
-/// How often to check for what has no notification: a renewed lease, or the right to vote.
+/// How often to check for what has no notification: a renewed lease, a new group's version, or the right to vote.
 const RECHECK: Duration = Duration::from_millis(5);
 
 /// A push consumer that speaks gRPC would otherwise take 20 s to shut down.
@@ -42,16 +42,21 @@ impl TestBroker {
         })
     }
 
-    /// Waits until this broker leads or follows in `term_min` or later, and is registered so. Returns the term if it leads.
+    /// Waits until this broker leads or follows in `term_min` or later, and is registered so. Returns the term if it leads. The leader of
+    /// a new group also waits for the group's version, because version 1 lacks features that a test may use at once.
     pub fn await_role(&self, term_min: u64) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move {
             let parts = self.0.parts();
             // A new leader asks for a registration when it begins to serve.
             let (mut leadership, mut wishes) = (parts.log.leadership(), parts.registration.wishes());
             let may_vote = || parts.raft_log().is_none_or(|log| !log.status().borrow().may_not_vote);
+            let serves_all = || {
+                parts.log.has_lease()
+                    && parts.log.replica().is_none_or(|replica| !replica.awaits_first_version())
+            };
             let term = loop {
                 match *leadership.borrow_and_update() {
-                    Leadership::Leads { term } if term >= term_min && parts.log.has_lease() => {
+                    Leadership::Leads { term } if term >= term_min && serves_all() => {
                         break Some(term);
                     }
                     Leadership::Follows { term, leader: Some(_) } if term >= term_min && may_vote() => {
@@ -101,6 +106,11 @@ impl TestBroker {
             fence(&*parts.log).await?;
             Ok(parts.log.write_tables(&[TableId::Pops, TableId::ConsumerOffsets, TableId::DelayProgress])?)
         })
+    }
+
+    /// Stops the broker, in a process that outlives it.
+    pub async fn stop(self) -> Result<(), BrokerError> {
+        self.0.stop().await
     }
 
     /// Ends the streams of gRPC clients in order. RocketMQ's client for Node.js crashes if one breaks just after its shutdown.

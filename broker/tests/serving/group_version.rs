@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use broker::TestBroker;
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use protocol::body::{Body, RaftStatusBody};
 use protocol::header::{RaftAddReplicaRequestHeader, RaftRemoveReplicaRequestHeader};
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::rejoining::until_back;
-use crate::support::{send_request, until_asked};
-use crate::trio::{Trio, host};
+use crate::support::{send_request, until, until_asked};
+use crate::trio::{SMALL_FILES, Trio, host};
 
 pub const HOLD: &str = "raftGroupVersionMax";
 pub const LATEST: i64 = 7;
@@ -79,6 +82,33 @@ async fn a_new_group_waits_for_the_version_of_an_absent_member_also_under_anothe
     trio.start_again(2).await;
     until_asked("it has the latest version", async || version(&trio, 2).await == LATEST).await;
     trio.stop().await;
+}
+
+/// The broker of a test kit reads the machine's clock, so it cannot run in simulated time.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_of_a_test_kit_is_ready_only_when_its_group_has_the_latest_version() {
+    let trio = Trio::unstarted_here(&SMALL_FILES);
+    let start = async |number| {
+        let start = trio.start_of(number, &trio.properties(number)).await;
+        TestBroker::start(start, 0, Box::pin(async {})).await.expect("the replica starts")
+    };
+    let mut brokers = vec![start(0).await, start(1).await];
+    let client = trio.client(0);
+    let serves = async || client.call(send_request("TopicA", 0, "first", "")).await.code == 0;
+    until_asked("two replicas serve at version 1", serves).await;
+    let ready = |brokers: &[TestBroker]| {
+        brokers.iter().position(|broker| broker.await_role(0).now_or_never().flatten().is_some())
+    };
+    assert_eq!(ready(&brokers), None);
+    brokers.push(start(2).await);
+    let mut leader = None;
+    until("a leader is ready", || {
+        leader = ready(&brokers);
+        leader.is_some()
+    })
+    .await;
+    assert_eq!(version(&trio, leader.expect("found")).await, LATEST);
+    try_join_all(brokers.into_iter().map(TestBroker::stop)).await.expect("the replicas stop cleanly");
 }
 
 #[tokio::test(start_paused = true)]

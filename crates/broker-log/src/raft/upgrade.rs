@@ -41,6 +41,11 @@ impl RaftReplica {
         Ok(self.set_version(latest, vec![VersionTable::raise(latest)]).await?)
     }
 
+    /// Whether the group is new, and still serves at version 1 because a member has not said which versions it reads.
+    pub fn awaits_first_version(&self) -> bool {
+        self.addresses.version() == Some(UNDECIDED)
+    }
+
     /// Warns of a hold that comes too late: the operator may rely on a rollback that is no longer possible.
     pub(super) fn warn_of_late_hold(&self) {
         let (version, held) = (self.group_version(), version_max(&self.config.get().raft));
@@ -129,12 +134,12 @@ pub(super) async fn keep_choosing_first_version<T>(
 ) {
     let mut was_logged = false;
     loop {
-        let period = if replica.addresses.version() == Some(UNDECIDED) { PERIOD } else { DECIDED_PERIOD };
+        let period = if replica.awaits_first_version() { PERIOD } else { DECIDED_PERIOD };
         let due = replica.runtime.grid().after(replica.runtime.now(), period);
         let hold = match tokio::time::timeout_at(due.into(), first_term.recv()).await {
             Ok(None) => return,
             Ok(hold) => hold,
-            Err(_) if replica.state.leads() && replica.addresses.version() == Some(UNDECIDED) => None,
+            Err(_) if replica.state.leads() && replica.awaits_first_version() => None,
             Err(_) => continue,
         };
         if let Err(error) = replica.choose_first_version().await
