@@ -135,7 +135,8 @@ fn hand_over(
             )?;
         }
         if nth + 1 < brokers.len() {
-            let options = chapter_options(stage, nth, end, true);
+            let mut options = chapter_options(stage, nth, end, true);
+            options.push(("version-4", yes(row.actual(flavour, run.reference) == Flavour::Java("4.9.7"))));
             let writing = ["store-write", "transactions-write"];
             drive(run, row, stage, checks, &chapter_prefix(nth), &writing, &options, nth)?;
         }

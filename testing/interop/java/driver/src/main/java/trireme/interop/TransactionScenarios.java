@@ -214,12 +214,12 @@ final class TransactionScenarios {
     /** Leaves transactions of every kind in a store that another broker gets. */
     private static void write(World world, Report report) throws Exception {
         MqAdminTopic.make(world, handedOver(world), 1);
-        var master = world.masters().entrySet().iterator().next();
+        String master = world.masters().keySet().iterator().next();
         DefaultMQPullConsumer puller = world.puller("lists");
         // The client learns the broker's address from this topic's route.
-        puller.maxOffset(new MessageQueue(handedOver(world), master.getKey(), 0));
+        puller.maxOffset(new MessageQueue(handedOver(world), master, 0));
         // The next broker reads in these lists what has ended.
-        MessageQueue lists = new MessageQueue(OP_TOPIC, master.getKey(), 0);
+        MessageQueue lists = new MessageQueue(OP_TOPIC, master, 0);
         long listsBefore = puller.maxOffset(lists);
         TransactionMQProducer producer = producer(world, world.prefix + "-transactions-pg", new Application(true));
         Set<Long> ended = new HashSet<>();
@@ -234,10 +234,9 @@ final class TransactionScenarios {
         }
         producer.shutdown();
         // RocketMQ 4 refuses pulls of the lists, because it never creates their topic. It writes one list for each transaction.
-        var figures = world.admin().fetchBrokerRuntimeStats(master.getValue()).getTable();
-        boolean isVersion4 = figures.get("brokerVersionDesc").startsWith("V4_");
+        boolean isVersion4 = "yes".equals(world.options.get("version-4"));
         report.expect(World.within(World.TIMEOUT_MS, () -> isVersion4
-            ? puller.maxOffset(lists) >= listsBefore + ended.size()
+            ? world.counted(puller.maxOffset(lists) - listsBefore) >= ended.size()
             : listed(world, puller, lists).containsAll(ended)), "every ended transaction is listed");
     }
 

@@ -94,6 +94,11 @@ final class World implements AutoCloseable {
         return new Ledger(lie);
     }
 
+    /** The number that was counted, unless this world lies. */
+    long counted(long number) {
+        return lie.equals("none") ? number : 0;
+    }
+
     /** The body that was read, unless this world lies. */
     byte[] read(MessageExt message) {
         return lie.equals("none") ? message.getBody() : new byte[] {7};
