@@ -305,7 +305,7 @@ impl RaftLog {
         Box::pin(async { _ = self.host.run(async {}).await })
     }
 
-    /// Asks the other voters whether they could lead: that takes room on their disks, a machine that is well and the right to vote,
+    /// Asks the other voters whether they could lead: that takes room on their disks, a machine that is healthy and the right to vote,
     /// and they must not be stopping. Returns those that can, first the one that holds most of the log.
     pub fn able_to_lead(&self) -> BoxFuture<'_, Result<Vec<u64>, GroupError>> {
         Box::pin(async move {

@@ -185,7 +185,7 @@ impl LeaderWatch {
         }
     }
 
-    /// Asks for pre-votes until there is another leader. The followers take turns, and one whose machine is not well leaves the
+    /// Asks for pre-votes until there is another leader. The followers take turns, and one whose machine is unhealthy leaves the
     /// first round to the others.
     async fn elect(&self, lost: RaftVote, leader: u64) {
         let mut followers = self.replica.voters.read().clone().unwrap_or_default();

@@ -305,7 +305,7 @@ impl Replica {
         self.chosen.lock().take()
     }
 
-    /// Whether a leader may hand over to this node: it could lead, and its machine is well.
+    /// Whether a leader may hand over to this node: it could lead, and its machine is healthy.
     pub(crate) fn can_lead(&self) -> bool {
         self.could_lead() && self.is_machine_well.load(Ordering::Relaxed)
     }

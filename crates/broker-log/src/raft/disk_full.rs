@@ -58,15 +58,16 @@ pub(super) async fn keep_leading_where_there_is_room(replica: Arc<RaftReplica>) 
 }
 
 /// Transfers the leadership to the first voter that can lead and accepts it. Returns that voter, or `None` when none can. A voter whose
-/// machine is not well gets it only from a leader that cannot serve, and one without room only from a leader whose log is incomplete.
+/// machine is unhealthy gets it only from a leader that cannot serve, and one without room only from a leader whose log is incomplete.
+/// Those voters are asked only after the healthy ones have failed, so that a silent voter does not delay the usual transfer twice.
 pub(super) async fn move_away(replica: &RaftReplica) -> Result<Option<u64>, GroupError> {
-    let well = replica.log.able_to_lead().await?;
-    let outcome = transfer_to_first(replica, &well).await;
+    let healthy = replica.log.able_to_lead().await?;
+    let outcome = transfer_to_first(replica, &healthy).await;
     if matches!(outcome, Ok(Some(_))) || replica.can_serve() {
         return outcome;
     }
     let mut others = Vec::new();
-    for node in replica.log.other_voters().into_iter().filter(|node| !well.contains(node)) {
+    for node in replica.log.other_voters().into_iter().filter(|node| !healthy.contains(node)) {
         match replica.fitness_of(node).await {
             Some(fitness) if fitness.can_serve => others.insert(0, node),
             Some(fitness) if fitness.is_full && has_more_of_log(replica, node, &fitness) => others.push(node),

@@ -1,4 +1,4 @@
-//! Whether this machine is well enough to lead: rules without I/O.
+//! Whether this machine is healthy enough to lead: rules without I/O.
 //!
 //! Always true: a machine must be well for a while before it counts as well again, and it takes much more to lose the lead than
 //! not to receive it. So the lead does not move back and forth between machines that are all busy.

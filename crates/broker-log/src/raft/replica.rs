@@ -63,7 +63,7 @@ pub struct RaftReplica {
     pub(super) room: RoomSearch,
     /// Space for what retention and a shutdown have to write on a full disk.
     pub(super) reserve: Arc<Reserve>,
-    /// How often this replica gave the lead away because its machine was not well.
+    /// How often this replica gave the lead away because its machine was unhealthy.
     pub(super) gave_away: GaveAway,
     /// Whether the disk held up the log at the last examination of the machine.
     pub(super) is_held_up: watch::Sender<bool>,

@@ -1,6 +1,6 @@
-//! A leader whose machine is not well hands over to a replica whose machine is (docs/adr/0030).
+//! A leader whose machine is unhealthy hands over to a replica whose machine is healthy (docs/adr/0030).
 //!
-//! Each replica examines its own machine, and says in its answers to greetings whether it can lead. So only a replica that is well
+//! Each replica examines its own machine, and says in its answers to greetings whether it can lead. So only a replica that is healthy
 //! receives the lead. If none is, the leader stays.
 
 use std::sync::Arc;
@@ -81,7 +81,7 @@ pub(super) async fn keep_leading_where_machines_are_well(replica: Arc<RaftReplic
 /// Examines the machine, and says in `found` why this replica should not go on leading.
 async fn examine(replica: &RaftReplica, found: &watch::Sender<Option<Ailment>>) {
     let mut health = MachineHealth::new(replica.runtime.now(), replica.syncs_apart());
-    // Why this replica was last seen to lead on a machine that is not well, and when.
+    // Why this replica was last seen to lead on a machine that is unhealthy, and when.
     let mut led_with: Option<(Ailment, Instant)> = None;
     loop {
         let rest_until = replica.runtime.now() + IDLE_PERIOD;

@@ -1,4 +1,4 @@
-//! A leader on a machine that is not well gives the lead away, and counts why. Its producer goes on meanwhile.
+//! A leader on a machine that is unhealthy gives the lead away, and counts why. Its producer goes on meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
