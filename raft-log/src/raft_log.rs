@@ -295,9 +295,9 @@ impl RaftLog {
         self.replica.has_room()
     }
 
-    /// Whether this node is better than no leader: it has room, a vote and the group's state, and it does not stop.
-    pub fn could_lead(&self) -> bool {
-        self.replica.could_lead()
+    /// Whether nothing but a full disk could keep this node from leading: it has a vote and the group's state, and it does not stop.
+    pub fn could_lead_with_room(&self) -> bool {
+        self.replica.could_lead_with_room()
     }
 
     /// Returns when the log's thread has run a task, or has ended.

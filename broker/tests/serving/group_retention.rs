@@ -369,16 +369,38 @@ async fn an_incomplete_replica_without_room_says_so_and_is_refused_the_leadershi
     trio.stop().await;
 }
 
+/// A group in which one follower has no room to fetch its oldest segments, and the other one has a full disk.
+async fn with_followers(incomplete: usize, full: usize) -> Trio {
+    let mut trio = filled(&[("cleanFileForciblyEnable", "false")]).await;
+    remove_oldest(&mut trio, incomplete, 2).await;
+    fill_disk(&trio, incomplete, 70);
+    trio.start_again(incomplete).await;
+    fill_disk(&trio, full, 100);
+    sleep(CHECKS).await;
+    trio
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_leader_that_stops_does_not_get_the_leadership_back() {
+    let mut trio = with_followers(1, 2).await;
+    trio.stop_one(0).await;
+    sleep(CHECKS).await;
+    assert!(trio.leads(2).await);
+    let term = status(&trio, 1).await.term;
+    // A planned stop begins with these steps, and then waits for the producers.
+    let log = trio.running(2).broker.parts().raft_log().expect("a replica");
+    log.leave();
+    log.transfer_leader(1, CHECKS).await.expect("the incomplete replica is elected");
+    sleep(CHECKS).await;
+    assert_eq!(status(&trio, 1).await.term, term + 1);
+    trio.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_incomplete_leader_hands_over_to_a_complete_replica_although_its_disk_is_full() {
     let mut was_elected = false;
     for (incomplete, full) in [(1, 2), (2, 1)] {
-        let mut trio = filled(&[("cleanFileForciblyEnable", "false")]).await;
-        remove_oldest(&mut trio, incomplete, 2).await;
-        fill_disk(&trio, incomplete, 70);
-        trio.start_again(incomplete).await;
-        fill_disk(&trio, full, 100);
-        sleep(CHECKS).await;
+        let mut trio = with_followers(incomplete, full).await;
         let term = status(&trio, full).await.term;
         trio.stop_one(0).await;
         sleep(CHECKS).await;

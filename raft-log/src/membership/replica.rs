@@ -312,8 +312,12 @@ impl Replica {
 
     /// Whether this node is better than no leader: it has room, a vote and the group's state, and it does not stop.
     pub(crate) fn could_lead(&self) -> bool {
-        self.has_room()
-            && self.eligibility.may_vote()
+        self.has_room() && self.could_lead_with_room()
+    }
+
+    /// Whether nothing but a full disk could keep this node from leading.
+    pub(crate) fn could_lead_with_room(&self) -> bool {
+        self.eligibility.may_vote()
             && self.is_state_sound.load(Ordering::Relaxed)
             && !self.is_leaving.load(Ordering::Relaxed)
     }

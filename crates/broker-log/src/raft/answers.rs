@@ -56,7 +56,7 @@ async fn keep_answering(replica: Arc<RaftReplica>, mut waiting: mpsc::Receiver<A
                 missing_bytes: replica.missing_bytes(),
                 clock_ahead_ms: replica.clock_ahead_ms(),
                 can_serve: replica.can_serve(),
-                is_full: !replica.log.has_room(),
+                can_serve_reads: replica.can_serve_reads(),
             }),
             Question::Retention => encode(&retention::own_report(replica).await.ok()),
         };

@@ -10,7 +10,6 @@ use std::time::Duration;
 use raft_log::GroupError;
 
 use super::machine_health::Ailment;
-use super::questions::Fitness;
 use super::replica::RaftReplica;
 use super::room_search::Search;
 use crate::Leadership;
@@ -66,11 +65,15 @@ pub(super) async fn move_away(replica: &RaftReplica) -> Result<Option<u64>, Grou
     if matches!(outcome, Ok(Some(_))) || replica.can_serve() {
         return outcome;
     }
+    // Even on a full disk, a voter with the whole log can serve consumers, and move the waiting messages that hold a deletion back.
+    let is_incomplete = replica.missing_bytes() > 0;
     let mut others = Vec::new();
     for node in replica.log.other_voters().into_iter().filter(|node| !healthy.contains(node)) {
         match replica.fitness_of(node).await {
             Some(fitness) if fitness.can_serve => others.insert(0, node),
-            Some(fitness) if fitness.is_full && has_more_of_log(replica, node, &fitness) => others.push(node),
+            Some(fitness) if fitness.can_serve_reads && is_incomplete && has_last_entry(replica, node) => {
+                others.push(node)
+            }
             Some(_) | None => {}
         }
     }
@@ -88,10 +91,8 @@ async fn transfer_to_first(replica: &RaftReplica, targets: &[u64]) -> Result<Opt
     outcome
 }
 
-/// Whether that voter has the whole log and this leader has not. Even on a full disk, such a voter can serve consumers, and move the
-/// waiting messages that hold a deletion back. It must have the last entry, because a full disk cannot catch up during a transfer.
-fn has_more_of_log(replica: &RaftReplica, node: u64, fitness: &Fitness) -> bool {
+/// A voter with a full disk cannot catch up during a transfer.
+fn has_last_entry(replica: &RaftReplica, node: u64) -> bool {
     let status = replica.log.status().borrow().clone();
-    let has_last_entry = status.peers.iter().any(|peer| peer.node == node && peer.matched >= status.last);
-    replica.missing_bytes() > 0 && fitness.missing_bytes == 0 && has_last_entry
+    status.peers.iter().any(|peer| peer.node == node && peer.matched >= status.last)
 }

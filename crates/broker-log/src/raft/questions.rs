@@ -39,9 +39,9 @@ pub(super) struct Fitness {
     pub(super) clock_ahead_ms: i64,
     /// Whether it would serve and take messages, however unhealthy its machine is.
     pub(super) can_serve: bool,
-    /// Whether its disk refuses messages. Release 0.5.0 does not say.
+    /// Whether it would serve consumers, even if its disk refuses messages. Release 0.5.0 does not say.
     #[serde(default)]
-    pub(super) is_full: bool,
+    pub(super) can_serve_reads: bool,
 }
 
 /// What comes back from a member.

@@ -39,9 +39,14 @@ impl RaftReplica {
 
     /// Whether this replica would serve and take messages as a leader, however unhealthy its machine is.
     pub(super) fn can_serve(&self) -> bool {
+        self.log.has_room() && self.can_serve_reads()
+    }
+
+    /// Whether this replica would serve consumers as a leader, which it can do on a full disk.
+    pub(super) fn can_serve_reads(&self) -> bool {
         // Such a leader needs all of its followers for a commit.
         let hangs = self.syncs_apart().is_zero() && self.log.sync_pace().runs_for >= HANGS_AFTER;
-        self.missing_bytes() == 0 && self.log.could_lead() && !self.lacks_name() && !hangs
+        self.missing_bytes() == 0 && self.log.could_lead_with_room() && !self.lacks_name() && !hangs
     }
 
     fn sample(&self) -> Sample {
