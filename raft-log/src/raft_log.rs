@@ -363,6 +363,15 @@ impl RaftLog {
 
     /// Stops in order: accepts nothing new, finishes what is in flight, hands leadership over, flushes, notes a clean end.
     pub fn stop(&self, grace: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
+        self.stop_with(grace, || {})
+    }
+
+    /// The same. `make_room` runs after the hand-over, just before the log writes its last files.
+    pub fn stop_with<'a>(
+        &'a self,
+        grace: Duration,
+        make_room: impl FnOnce() + Send + 'a,
+    ) -> BoxFuture<'a, Result<(), GroupError>> {
         Box::pin(async move {
             self.batcher.stop();
             let deadline = Instant::now() + grace;
@@ -372,6 +381,7 @@ impl RaftLog {
             self.hand_over(deadline).await;
             let _ = tokio::time::timeout_at(deadline + grace, self.host.run(self.changes.clone().shutdown()))
                 .await;
+            make_room();
             let log = self.replica.log.clone();
             let closed = self.block(move || log.close()).await?;
             self.host.stop();

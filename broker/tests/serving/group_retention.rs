@@ -369,6 +369,29 @@ async fn an_incomplete_replica_without_room_says_so_and_is_refused_the_leadershi
     trio.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_leader_stops_in_order_whenever_its_disk_fills_up_during_the_stop() {
+    for step in 0.. {
+        let mut trio = Trio::start(&[("flushDiskType", "ASYNC_FLUSH")]).await;
+        let leader = trio.leader().await;
+        trio.client(leader).send("TopicA", 0, "first", "").await;
+        // No follower takes over, so each attempt at a hand-over lasts until its timeout.
+        for follower in (0..3).filter(|number| *number != leader) {
+            trio.memory().cut(host(leader), host(follower));
+        }
+        let mut stop = Box::pin(trio.replicas[leader].take().expect("it runs").stop());
+        let has_ended = tokio::time::timeout(Duration::from_millis(270) * step, &mut stop).await.is_ok();
+        if !has_ended {
+            fill_disk(&trio, leader, 100);
+            stop.await;
+        }
+        trio.stop().await;
+        if has_ended {
+            return assert!(step > 1, "the stop did not wait for a hand-over");
+        }
+    }
+}
+
 /// A group in which one follower has no room to fetch its oldest segments, and the other one has a full disk.
 async fn with_followers(incomplete: usize, full: usize) -> Trio {
     let mut trio = filled(&[("cleanFileForciblyEnable", "false")]).await;

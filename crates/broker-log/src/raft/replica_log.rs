@@ -276,9 +276,11 @@ impl BrokerLog for RaftReplica {
             if self.group_version() >= GroupVersion::V2 {
                 self.store.shorten_close();
             }
-            let is_released = self.reserve.release_if_short();
+            let mut is_released = self.reserve.release_if_short();
             self.finish_before_stop().await;
-            let stopped = self.log.stop(STOP_WITHIN).await;
+            // The disk can fill up during the hand-over, for example when another broker on it has stopped and refills its reserve.
+            let stopped =
+                self.log.stop_with(STOP_WITHIN, || is_released |= self.reserve.release_if_short()).await;
             // Not earlier: the store writes its last checkpoint only if no entry was applied after this save.
             if let Err(error) = self.applier.save_whole() {
                 tracing::warn!(%error, "failed to save the tables; they can be rebuilt from the log");
