@@ -312,7 +312,10 @@ fn take_bodies(
         let position = head.position;
         // An empty slave begins at the master's position.
         if position != *next && *next != 0 {
-            return Err(std::io::Error::other(format!("a transfer at {position} does not continue {next}")));
+            return Err(std::io::Error::other(format!(
+                "a transfer at {position} does not continue {next}, where this slave's log ends: check that its \
+                 mappedFileSizeCommitLog is the size of the master's commit log files"
+            )));
         }
         if body.is_empty() {
             continue;
@@ -421,7 +424,8 @@ mod tests {
             input.extend_from_slice(body.as_bytes());
         }
         let (mut next, mut bodies) = (10, Vec::new());
-        assert!(take_bodies(&mut input, &mut next, &mut false, &mut bodies).is_err());
+        let error = take_bodies(&mut input, &mut next, &mut false, &mut bodies).unwrap_err();
+        assert!(error.to_string().contains("mappedFileSizeCommitLog"), "{error}");
         assert_eq!((next, bodies), (15, vec![Bytes::from("abc"), Bytes::from("de")]));
     }
 }
