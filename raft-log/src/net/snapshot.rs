@@ -12,7 +12,7 @@ use crate::bulk::{BulkBudget, COPY_BYTES_MAX};
 use crate::error::LogError;
 use crate::net::connection::{Connection, Writer};
 use crate::net::frame::{Control, Controlled, FrameType};
-use crate::net::handshake::CallError;
+use crate::net::handshake::{CallError, within};
 use crate::storage::codec;
 use crate::storage::entry_header::crc32c;
 use crate::storage::log::{Log, write_raw};
@@ -232,8 +232,4 @@ async fn receive_raw(connection: &mut Connection, position: u64, end: u64) -> Re
     let (at, bytes) = decode_raw(payload)?;
     let is_next = at == position && !bytes.is_empty() && bytes.len() as u64 <= end - position;
     if is_next { Ok(bytes) } else { Err(CallError::Unexpected) }
-}
-
-async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> Result<T, CallError> {
-    Ok(tokio::time::timeout(timeout, work).await.map_err(|_| CallError::TimedOut)??)
 }
