@@ -14,6 +14,9 @@ use crate::java_options;
 use crate::properties::Properties;
 
 const CONFIG_FILE: &str = "tls.config.file";
+/// With this Java option, a file that another Java option names does not hide the default file. The Helm chart sets it, because
+/// it cannot see whether the keys are in the broker's configuration file or in the default file.
+const READ_DEFAULT_FILE: &str = "trireme.tls.readDefaultFile";
 /// The old name of `tls.server.mode`, which RocketMQ's documentation still uses for brokers.
 const OLD_MODE: &str = "org.apache.rocketmq.remoting.ssl.mode";
 const MODE: &str = "tls.server.mode";
@@ -24,11 +27,15 @@ const ROCKETMQ_PREFIXES: [&str; 3] = ["rocketmq.", "com.rocketmq.", "org.apache.
 /// and these over Java's options. Returns the options that have no effect, for [`crate::Bound::replaced`].
 pub fn complete(properties: &mut Properties) -> Result<Vec<(String, &'static str)>, DaemonError> {
     let java = java_options::of_environment();
-    complete_with(properties, &java)?;
+    complete_with(properties, &java, Path::new(&TlsKeys::default().config_file))?;
     Ok(ignored(properties, &java, &java_options::of_some_images()))
 }
 
-fn complete_with(properties: &mut Properties, java: &Properties) -> Result<(), DaemonError> {
+fn complete_with(
+    properties: &mut Properties,
+    java: &Properties,
+    default_path: &Path,
+) -> Result<(), DaemonError> {
     // Java's name for the same key in a broker's file.
     if let Some(value) = properties.get("useTLS").map(str::to_owned)
         && properties.get("tls.enable").is_none()
@@ -36,15 +43,17 @@ fn complete_with(properties: &mut Properties, java: &Properties) -> Result<(), D
         properties.insert("tls.enable", value);
     }
     let named = properties.get(CONFIG_FILE).or_else(|| java.get(CONFIG_FILE)).map(str::to_owned);
-    let usual = TlsKeys::default().config_file;
-    let file = match named {
+    let reads_default = properties.get(CONFIG_FILE).is_none()
+        && (named.is_none() || java.get(READ_DEFAULT_FILE) == Some("true"));
+    let named_file = match named {
         Some(named) if !named.trim().is_empty() => read_file(Path::new(named.trim()))?,
-        // The default file was not requested: it may be missing.
-        None if Path::new(&usual).exists() => read_file(Path::new(&usual))?,
         _ => Properties::new(),
     };
+    // The default file was not requested: it may be missing.
+    let default_file =
+        if reads_default && default_path.exists() { read_file(default_path)? } else { Properties::new() };
     let old_mode = java.get(OLD_MODE).map(|mode| (MODE, mode));
-    for (key, value) in file.iter().chain(java.iter()).chain(old_mode) {
+    for (key, value) in named_file.iter().chain(default_file.iter()).chain(java.iter()).chain(old_mode) {
         if key.starts_with("tls.") && properties.get(key).is_none() {
             properties.insert(key, value);
         }
@@ -111,7 +120,7 @@ mod tests {
             path.display()
         ));
         let mut properties = Properties::parse("tls.server.certPath=own").unwrap();
-        complete_with(&mut properties, &java).unwrap();
+        complete_with(&mut properties, &java, Path::new("missing")).unwrap();
         let get = |key| properties.get(key).unwrap_or("<none>");
         assert_eq!((get("tls.server.certPath"), get("tls.server.keyPath")), ("own", "file"));
         assert_eq!((get("tls.server.mode"), get("tls.enable")), ("enforcing", "true"));
@@ -119,9 +128,33 @@ mod tests {
     }
 
     #[test]
+    fn a_named_file_hides_the_default_file_unless_a_java_option_asks_for_both() {
+        let directory = tempfile::tempdir().unwrap();
+        let named = directory.path().join("broker.conf");
+        let default_path = directory.path().join("tls.properties");
+        let completed = |own: &str, options: &str| {
+            let mut properties = Properties::parse(own).unwrap();
+            complete_with(&mut properties, &java_options::parse(options), &default_path).unwrap();
+            ["tls.server.certPath", "tls.server.keyPath"]
+                .map(|key| properties.get(key).unwrap_or("none"))
+                .join(" ")
+        };
+        let only_named = format!("-Dtls.config.file={}", named.display());
+        let both = format!("{only_named} -Dtrireme.tls.readDefaultFile=true");
+        std::fs::write(&named, "tls.server.certPath=named\n").unwrap();
+        assert_eq!(completed("", &both), "named none");
+        std::fs::write(&default_path, "tls.server.certPath=default\ntls.server.keyPath=default\n").unwrap();
+        assert_eq!(completed("", ""), "default default");
+        assert_eq!(completed("", &only_named), "named none");
+        assert_eq!(completed("", &both), "named default");
+        assert_eq!(completed("tls.config.file=", &both), "none none");
+    }
+
+    #[test]
     fn a_configured_file_must_exist() {
         let mut properties = Properties::parse("tls.config.file=no/such/file").unwrap();
-        let error = complete_with(&mut properties, &Properties::new()).unwrap_err().to_string();
+        let error =
+            complete_with(&mut properties, &Properties::new(), Path::new("missing")).unwrap_err().to_string();
         assert!(error.contains("no/such/file"), "{error}");
     }
 
@@ -132,7 +165,7 @@ mod tests {
         );
         let of_images = java_options::parse("-Dtls.enable=true -Dtls.server.authClient=true");
         let mut properties = Properties::parse("tls.server.mode=permissive").unwrap();
-        complete_with(&mut properties, &java).unwrap();
+        complete_with(&mut properties, &java, Path::new("missing")).unwrap();
         let named =
             Vec::from_iter(ignored(&properties, &java, &of_images).into_iter().map(|(option, _)| option));
         assert_eq!(named, ["-Drocketmq.namesrv.addr", "-Dtls.server.mode", "-Dtls.server.authClient"]);

@@ -185,8 +185,8 @@ accepts plain text. */ -}}
 {{- /* The TLS settings of a broker as options for mqadmin. The broker reads these options too, so they must not hide a
 tls.properties at the default path. */ -}}
 {{- define "trireme.probeTls" -}}
-{{- $hasTlsFile := or (.Values.tls).existingSecret (include "trireme.mountsTlsFile" .Values.broker) }}
-{{- if and .Values.broker.configSecret (not $hasTlsFile) }} -Dtls.config.file=/etc/trireme/broker.conf{{ end }}
+{{- $hasOtherFile := or (.Values.tls).existingSecret (hasKey (.Values.broker.config | default dict) "tls.config.file") }}
+{{- if and .Values.broker.configSecret (not $hasOtherFile) }} -Dtls.config.file=/etc/trireme/broker.conf -Dtrireme.tls.readDefaultFile=true{{ end }}
 {{- range $key, $value := .Values.broker.config }}
 {{- if hasPrefix "tls." $key }} -D{{ $key }}={{ $value }}{{ end }}
 {{- end }}
