@@ -30,6 +30,9 @@ use crate::proxy_file::{ProxyFile, with_long_options};
 /// The variable with the broker's zone, if neither option nor file names it. Source: RocketMQ 5.3.3 `MixAll.ROCKETMQ_ZONE_ENV`.
 const ZONE_VARIABLE: &str = "ROCKETMQ_ZONE";
 
+/// The flags that change a store for good.
+const IRREVERSIBLE_FLAGS: [&str; 4] = ["--beginNewGroup", "--force", "--rescue", "--salvage"];
+
 /// While one thread waits for the disk during an append, another one serves the network.
 const NETWORK_THREADS_MIN: usize = 2;
 
@@ -96,11 +99,14 @@ pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     if arguments.get(1).is_some_and(|word| word == "restore") {
         return crate::restore_command::run(arguments.into_iter().skip(1));
     }
-    command::run("mqbroker", with_long_options(arguments), serve)
+    command::run("mqbroker", with_long_options(arguments.clone()), |parsed: &Arguments| {
+        serve(parsed, &arguments)
+    })
 }
 
-fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
+fn serve(arguments: &Arguments, line: &[OsString]) -> Result<(), RecoveryError> {
     let (starts, bound) = load_all(arguments)?;
+    arguments.options.check_after_flags("mqbroker", line, &IRREVERSIBLE_FLAGS).map_err(BrokerError::from)?;
     if let Some(important_only) = arguments.options.print() {
         command::print_warnings(&bound);
         for Start { config, .. } in &starts {

@@ -275,6 +275,7 @@ async fn no_store_of_a_take_over_changes_if_a_later_one_is_refused() {
     second.insert("brokerName", "broker-b");
     let before = files(&site.path("replica"));
     assert!(!site.mqbroker("--beginNewGroup -c", &first, &second).await);
+    assert!(!site.mqbroker("--beginNewGroup flase --brokerName broker-a -c", &first, &second).await);
     assert!(files(&site.path("replica")) == before);
     assert!(site.mqbroker("--beginNewGroup --brokerName broker-a -c", &first, &second).await);
     assert!(files(&site.path("replica")) != before);
