@@ -248,10 +248,9 @@ impl Transactions {
         let (topic, queue) = destination(&half)?;
         self.writer.warn_if_unknown(&self.topics, topic, queue);
         // Each replica deletes old segments by itself, and one may apply the commit when it no longer has the half message.
-        let (store, mut named) = (&self.writer.store, String::new());
-        let is_in_old_segment =
-            half.physical_offset / store.segment_bytes() < store.applied() / store.segment_bytes();
-        if is_in_old_segment && self.writer.log.has_peers() {
+        // The log removes the property if it appends the commit to the half message's segment.
+        let mut named = String::new();
+        if self.writer.log.has_peers() {
             names::append(&mut named, names::TRANSACTION_PREPARED_QUEUE_OFFSET, &offset.to_string());
         }
         let properties = half.all_properties();

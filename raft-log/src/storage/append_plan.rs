@@ -132,7 +132,9 @@ impl AppendPlan {
         let timestamp = self.timestamp;
         if batch.kind == EntryKind::Records {
             stamper.stamp(id.term, body_position, timestamp, &mut batch.cell.lock().batch);
-            assert_eq!(batch.cell.lock().batch.bytes(), bytes, "a stamp does not change the size of records");
+            let stamped = batch.cell.lock().batch.bytes();
+            let placed = place(self.end, (ENTRY_HEADER_BYTES + stamped) as u64, self.segment_bytes);
+            assert!(stamped <= bytes && placed == position, "a stamp neither enlarges nor moves its entry");
         }
         let records = batch.take_records(id, body_position, timestamp);
         if planted(Bug::AckBeforeQuorum) {

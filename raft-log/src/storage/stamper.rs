@@ -6,6 +6,8 @@ use crate::storage::batch::Batch;
 pub trait Stamper: Send + 'static {
     /// Patches every record of the batch. The first record will lie at `position`, the others follow it back to back,
     /// proposal after proposal. Called on the thread of the log, inside the append: it must not wait for anything.
+    ///
+    /// It may shorten records, except in the first entry of a segment, which might then fit into the segment before.
     fn stamp(&mut self, term: u64, position: u64, timestamp: u64, batch: &mut Batch);
 
     /// By how much the leader's clock may be behind. An entry's header bears the later time, so that it cannot expire early.

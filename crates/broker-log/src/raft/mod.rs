@@ -19,6 +19,7 @@ mod group_history;
 mod group_identity;
 mod group_room;
 mod group_view;
+mod half_offset;
 mod in_flight;
 mod integrity;
 mod keys;

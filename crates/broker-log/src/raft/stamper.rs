@@ -4,6 +4,7 @@
 //! is applied. So no assigned offset ever has to be taken back.
 
 use std::any::Any;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,15 +12,18 @@ use disk::{Bug, planted};
 use protocol::message;
 use raft_log::{Batch, Placed, Proposal, ProposeError, Stamper, Ticket};
 use smallvec::SmallVec;
-use store::{ConsumeQueue, MessageStore, PutResult, PutStatus, QueueOffsetAssigner, StoreError};
+use store::{Admission, ConsumeQueue, MessageStore, PutResult, PutStatus, QueueOffsetAssigner, StoreError};
 
 use super::group_clock::GroupClock;
+use super::half_offset;
 use super::in_flight::InFlight;
 use crate::{Append, LogError};
 
 /// A put of messages for one queue.
 pub(super) struct PutTicket {
     queue: Arc<ConsumeQueue>,
+    /// Whether the messages come from a producer. They then commit no transaction.
+    is_send: bool,
     queue_offset: u64,
     physical_offsets: SmallVec<[u64; 1]>,
     in_flight: Arc<InFlight>,
@@ -46,6 +50,7 @@ pub(super) fn proposal(
     };
     let ticket = PutTicket {
         queue: append.queue,
+        is_send: matches!(append.admission, Admission::Send),
         queue_offset: 0,
         physical_offsets: SmallVec::new(),
         in_flight: Arc::clone(in_flight),
@@ -84,7 +89,8 @@ impl Ticket for PutTicket {
     }
 
     fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {
-        let Self { queue, queue_offset, physical_offsets, in_flight, number, store, bytes, began } = *self;
+        let Self { queue, queue_offset, physical_offsets, in_flight, number, store, bytes, began, .. } =
+            *self;
         match outcome {
             Ok(_) => store.count_put(physical_offsets.len(), bytes, began),
             Err(_) => store.count_refused(),
@@ -116,8 +122,13 @@ impl QueueStamper {
         Self { store: Arc::clone(store), offsets: store.queue_offsets(), clock, is_stale: true }
     }
 
-    fn stamp_one(&self, position: u64, timestamp: i64, proposal: &mut Proposal) {
+    /// `earlier` is the part of the segment before the proposal's entry.
+    fn stamp_one(&self, earlier: &Range<u64>, position: u64, timestamp: i64, proposal: &mut Proposal) {
         let Some(ticket) = proposal.ticket.as_any().downcast_mut::<PutTicket>() else { return };
+        if !ticket.is_send {
+            half_offset::remove_if_within(&mut proposal.records, earlier);
+            ticket.bytes = proposal.records.len();
+        }
         let first = self.offsets.assign(&ticket.queue, u64::from(proposal.count));
         ticket.queue_offset = first;
         let mut at = 0;
@@ -141,9 +152,12 @@ impl Stamper for QueueStamper {
             self.store.forget_assigned_offsets();
         }
         let timestamp = i64::try_from(timestamp).unwrap_or(i64::MAX);
+        let segment_start = position - position % self.store.segment_bytes();
+        // Empty for the first entry of a segment, which therefore keeps its size.
+        let earlier = segment_start..position - message::ENTRY_HEADER_BYTES as u64;
         let mut at = position;
         for proposal in &mut batch.proposals {
-            self.stamp_one(at, timestamp, proposal);
+            self.stamp_one(&earlier, at, timestamp, proposal);
             at += proposal.records.len() as u64;
         }
     }

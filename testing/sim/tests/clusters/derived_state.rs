@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::{Disk, read_whole, replace_file};
+use protocol::message::MessageView;
+use protocol::properties::TRANSACTION_PREPARED_QUEUE_OFFSET;
 use protocol::{RemotingCommand, RequestCode};
 use runtime::Runtime;
 use sim::world::{Cluster, Shape};
 use store::MessageStore;
 use tokio::time::sleep;
-use workloads::history::Ended;
+use workloads::history::{Answer, Ended, Placed};
 use workloads::view::{Member, Probe};
 use workloads::workload::Wire;
 
@@ -66,6 +68,25 @@ impl Rig {
             let sent = self.wire.send_to(member(self.leader), topic, 0, value, bytes, "").await;
             assert!(matches!(sent, Ended::Ok(_)), "{sent:?}");
         }
+    }
+
+    /// Begins a transaction in the topic `T`.
+    async fn send_half(&self, bytes: usize) -> Placed {
+        let half = "TRAN_MSG\u{1}true\u{2}PGROUP\u{1}P\u{2}";
+        let sent = self.wire.send_to(member(self.leader), "T", 0, bytes as u64, bytes, half).await;
+        let Ended::Ok(Answer::Placed(placed)) = sent else { panic!("{sent:?}") };
+        placed
+    }
+
+    async fn commit(&self, half: Placed) {
+        let commit = RemotingCommand::request(RequestCode::EndTransaction)
+            .with_ext("producerGroup", "P")
+            .with_ext("tranStateTableOffset", &half.offset.to_string())
+            .with_ext("commitLogOffset", &half.physical.to_string())
+            .with_ext("commitOrRollback", "8")
+            .with_ext("msgId", "id");
+        assert!(matches!(self.wire.ask(member(self.leader), commit).await, Ended::Ok(_)));
+        sleep(SECOND).await;
     }
 
     async fn delete_expired(&self, machine: u8) {
@@ -336,24 +357,44 @@ fn replicas_agree_on_a_topic_after_a_power_cut_during_its_deletion() {
 fn a_transaction_ends_on_a_replica_that_has_deleted_its_half_message() {
     with_cluster(Shape::Group(3), &[], async |rig| {
         assert!(rig.create("T").await);
-        let half = "TRAN_MSG\u{1}true\u{2}PGROUP\u{1}P\u{2}";
-        let sent = rig.wire.send_to(member(rig.leader), "T", 0, 1, 100, half).await;
-        assert!(matches!(sent, Ended::Ok(_)), "{sent:?}");
-        let queue = rig.store(rig.leader).find_queue("RMQ_SYS_TRANS_HALF_TOPIC", 0).expect("a half message");
-        let position = queue.unit(0).expect("readable").expect("stored").physical_offset;
+        let half = rig.send_half(100).await;
         rig.fill_and_expire().await;
         rig.kill(rig.victim).await;
         rig.start(rig.victim).await;
         let open = |machine| rig.cluster.machine(machine).broker().expect("it runs").transaction_table.open();
         assert_eq!([1, 2, 3].map(open), [1; 3], "a restart changes no table");
-        let commit = RemotingCommand::request(RequestCode::EndTransaction)
-            .with_ext("producerGroup", "P")
-            .with_ext("tranStateTableOffset", "0")
-            .with_ext("commitLogOffset", &position.to_string())
-            .with_ext("commitOrRollback", "8")
-            .with_ext("msgId", "id");
-        assert!(matches!(rig.wire.ask(member(rig.leader), commit).await, Ended::Ok(_)));
-        sleep(SECOND).await;
+        rig.commit(half).await;
         assert_eq!([1, 2, 3].map(open), [0; 3]);
+    });
+}
+
+#[test]
+fn a_commit_that_begins_a_segment_ends_its_transaction_without_the_segment_before() {
+    with_cluster(Shape::Group(3), &[], async |rig| {
+        assert!(rig.create("T").await && rig.create("Filler").await);
+        rig.commit(rig.send_half(100).await).await;
+        rig.send("Filler", 4, 1 << 20).await;
+        let half = rig.send_half(1 << 20).await;
+        let store = rig.store(rig.leader);
+        assert!(store.applied() < store.segment_bytes());
+        rig.commit(half).await;
+        let segment_and_name = |offset| {
+            let record = store.message_in_queue("T", 0, offset).expect("readable").expect("committed");
+            let commit = MessageView::parse(&record).expect("a message");
+            let named = commit.property(TRANSACTION_PREPARED_QUEUE_OFFSET).map(str::to_owned);
+            (commit.physical_offset / store.segment_bytes(), named)
+        };
+        assert_eq!([0, 1].map(segment_and_name), [(0, None), (1, Some("1".to_owned()))]);
+
+        // The replica starts from the snapshot between the half message and its commit.
+        sleep(SAVED).await;
+        rig.kill(rig.victim).await;
+        for name in ["commitlog/00000000000000000000", "raftState", "raftState.bak"] {
+            rig.disk().remove(&path(name)).expect(name);
+        }
+        rig.start(rig.victim).await;
+        let broker = rig.cluster.machine(rig.victim).broker().expect("it runs");
+        assert_eq!(broker.transaction_table.open(), 0);
+        assert_eq!(broker.integrity().expect("a replica").rebuilds, 0);
     });
 }
