@@ -133,11 +133,9 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Refuses a replica that lacks the oldest segments of its group, and names those that have them.
+    /// Refuses a replica that may lack the oldest segments of its group, and names those that have them.
     async fn check_complete(&self, replica: &RaftStatusBody) -> anyhow::Result<()> {
-        if replica.state != "incomplete" {
-            return Ok(());
-        }
+        let Some(defect) = defect(&replica.state) else { return Ok(()) };
         let mut complete = Vec::new();
         for peer in replica.peers.iter().filter(|peer| peer.node != replica.node) {
             let status = self.status(&peer.broker_address).await;
@@ -150,7 +148,7 @@ impl<'a> Source<'a> {
         } else {
             format!("run the command on the machine of a complete replica: {}", complete.join(" or "))
         };
-        bail!("replica {} is incomplete, and lacks the oldest messages of its group; {advice}", replica.node)
+        bail!("replica {} is {}, and {defect}; {advice}", replica.node, replica.state)
     }
 
     async fn catch_up_once(&self, give_up: Instant) -> anyhow::Result<i64> {
@@ -216,5 +214,27 @@ fn check_in_use(root: &Path) -> anyhow::Result<()> {
         Err(TryLockError::WouldBlock) => Ok(()),
         Err(TryLockError::Error(error)) => Err(error.into()),
         Ok(()) => bail!("no running broker uses {}: name the store with -b and -s", root.display()),
+    }
+}
+
+/// Why a replica in this state must not be copied.
+fn defect(state: &str) -> Option<&'static str> {
+    match state {
+        "incomplete" => Some("lacks the oldest messages of its group"),
+        // A replica reports only one state, and these hide `incomplete`.
+        "disputed" | "diverged" => Some("may lack messages of its group"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_that_can_hide_missing_segments_is_refused() {
+        assert!(["incomplete", "disputed", "diverged"].into_iter().all(|state| defect(state).is_some()));
+        // Early releases report no state.
+        assert_eq!(["consistent", "unchecked", ""].map(defect), [None; 3]);
     }
 }
