@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use super::layout::{
     GROUPS, Group, HIDDEN_MAX_MS, INHERITED_LEASE_MS, INVISIBLE_MS, LEASE_MS, Model, RETRIES_MAX,
 };
-use super::messages::Messages;
+use super::messages::{Messages, Stored};
 use super::subscriptions::Subscriptions;
 use super::{SECOND, got, returned};
+use crate::check::spans::Effect;
 use crate::check::{Excuse, Finding, Incidents};
 use crate::history::{Answer, Call, LightCall, Operation, Outcome};
 
@@ -208,12 +209,25 @@ impl<'a> GroupHistory<'a> {
         self.answered.get(&position).is_some_and(|at| *at <= by)
     }
 
-    /// Whether the message is a dead letter. Retention deletes that copy after the original.
-    fn may_be_dead(&self, position: u64, value: u64) -> bool {
-        self.dead.contains(&value) || self.group.is_push && self.messages.may_be_deleted(position, u64::MAX)
+    /// Whether the message is a dead letter by that time. Retention deletes that copy after the original.
+    fn may_be_dead(&self, queue: u32, position: u64, stored: &Stored, by: u64) -> bool {
+        (self.dead.contains(&stored.value) || self.messages.may_be_deleted(position, u64::MAX))
+            && (self.group.is_push || self.has_met_full_disk(queue, position, stored, by))
     }
 
-    /// A message becomes a dead letter only if a consumer gave it up, or its attempts are used up.
+    /// Whether a disk was full between a delivery of the message and that time. A full disk dead-letters the retries of any group.
+    fn has_met_full_disk(&self, queue: u32, position: u64, stored: &Stored, by: u64) -> bool {
+        let seen = self.deliveries_of(queue).iter().filter(|one| one.has(position)).map(|one| one.pop);
+        let unseen = self
+            .pops
+            .iter()
+            .copied()
+            .filter(|pop| pop.outcome != Outcome::Ok && stored.sent <= returned(pop));
+        let first = seen.chain(unseen).map(|pop| pop.invoked.max(stored.sent)).min();
+        first.is_some_and(|first| first <= by && self.incidents.has(&[Effect::FullDisk], first, by))
+    }
+
+    /// In a calm period, a message becomes a dead letter only if a consumer gave it up, or its attempts are used up.
     fn check_dead_letters(&self, queue: u32, finding: &mut Finding) {
         let dead =
             self.messages.of_queue(queue).iter().filter(|(_, stored)| self.dead.contains(&stored.value));
@@ -250,7 +264,7 @@ impl<'a> GroupHistory<'a> {
             }
             for (&position, passed) in stored.range(judged_before..last.max(judged_before)) {
                 let is_gone = self.messages.may_be_deleted(position, at)
-                    || self.may_be_dead(position, passed.value)
+                    || self.may_be_dead(queue, position, passed, at)
                     || self.messages.may_expire_between(queue, position, first);
                 if !delivery.has(position) && !self.is_answered(position, at) && !is_gone {
                     finding.anomaly("delivered behind an unacknowledged message", || {
@@ -349,6 +363,7 @@ impl<'a> GroupHistory<'a> {
                 heartbeats.into_iter().flatten().copied().chain(failed).any(may_renew)
             };
             if !self.incidents.is_calm(from.saturating_sub(inherited), to)
+                || self.incidents.may_pause_groups(from, to)
                 || unanswered.iter().any(|other| may_block(other))
             {
                 continue;
@@ -361,7 +376,7 @@ impl<'a> GroupHistory<'a> {
                 let is_held =
                     |one: &Delivery<'_>| may_block(one.pop) || one.hides().any(may_block) || is_leased(one);
                 let waits = !self.is_answered(position, to)
-                    && !self.may_be_dead(position, last.value)
+                    && !self.may_be_dead(queue, position, last, to)
                     && !self.messages.may_expire_by(queue, last, to)
                     && !self.messages.may_be_deleted(position, to)
                     && !self.deliveries_of(queue).iter().any(is_held);

@@ -9,6 +9,8 @@ use crate::history::FaultNote;
 const AFTERMATH: u64 = 12 * SECOND;
 /// The same for a clock that was ahead.
 const CLOCK_AFTERMATH: u64 = 37 * SECOND;
+/// So long after a disk was full, a group may get nothing from the segments that retention wanted to delete (docs/adr/0056).
+const RETENTION_PAUSE: u64 = 33 * SECOND;
 
 impl Incidents {
     /// The end of each fault between these two times in which a classic master may have lost the ends of its queues.
@@ -29,6 +31,11 @@ impl Incidents {
             span.nemesis.starts_with(FaultNote::QUEUE_FILES_LOST) || span.nemesis == "DamagedQueues"
         };
         of_master.filter(harms).map(|span| span.from).min()
+    }
+
+    /// Whether retention may have paused a group between these two times.
+    pub(super) fn may_pause_groups(&self, from: u64, to: u64) -> bool {
+        self.has(&[Effect::FullDisk], from.saturating_sub(RETENTION_PAUSE), to)
     }
 
     /// Whether no fault has an effect between these two times.

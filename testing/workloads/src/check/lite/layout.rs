@@ -48,7 +48,7 @@ pub struct Group {
     pub queues: Range<u32>,
     /// How many clients it has at a time.
     pub clients: u32,
-    /// Whether they are push consumers. Only their group has leases and dead letters.
+    /// Whether they are push consumers. Only their group has leases, gives messages up and runs out of attempts.
     pub is_push: bool,
 }
 

@@ -257,6 +257,32 @@ fn a_message_that_is_passed_unacknowledged_is_a_dead_letter_for_a_reason() {
 }
 
 #[test]
+fn a_full_disk_dead_letters_only_delivered_messages() {
+    let held = || Story::of(SHARED).pop(100, 1, BOTH);
+    let passed = |story: Story, at, nemesis| story.fault(at, nemesis).pop(20_000, 1, &[(20, 1)]);
+    let dead = |story: Story| story.read(30_000, 9, LightCall::DeadLetters { group: SHARED }, &[(10, 0)]);
+    let full = || passed(held(), 9_000, "FullDisk");
+    assert!(full().has(SKIPPED) && !dead(full()).has(SKIPPED));
+    assert!(
+        !full().log_start(25_000, 0).log_start(26_000, 15).has(SKIPPED),
+        "the dead letter may be deleted"
+    );
+    for (at, nemesis) in [(50, "FullDisk"), (21_000, "FullDisk"), (9_000, "Kill")] {
+        assert!(dead(passed(held(), at, nemesis)).has(SKIPPED), "{nemesis} at {at}");
+    }
+    assert!(dead(passed(Story::of(SHARED), 9_000, "FullDisk")).has(SKIPPED));
+}
+
+#[test]
+fn a_full_disk_pauses_a_group_for_three_checks_of_retention() {
+    let is_withheld = |nemesis, at| {
+        Story::of(SHARED).fault(1_000, nemesis).pop(at, 1, &[]).has("withheld from a subscriber")
+    };
+    assert!(!is_withheld("FullDisk", 34_000) && is_withheld("FullDisk", 34_100));
+    assert!(is_withheld("Kill", 34_000));
+}
+
+#[test]
 fn a_pull_passes_no_message() {
     let passes = |got: &[(u64, u64)]| {
         let story = Story { queue: PLAIN, ..Story::of(SHARED) }.send(30, 30).send(40, 40);

@@ -64,8 +64,10 @@ impl Workload for LiteWorkload {
         Box::pin(async move {
             let (mut undone, mut last) = (None, BTreeMap::new());
             let _ = timeout(DRAIN_MAX, drain(&field, &mut last, &mut undone)).await;
-            for group in (0..GROUPS.len()).filter(|group| GROUPS[*group].is_push && !last.is_empty()) {
-                let _ = timeout(LEASES_END_WITHIN, drain_group(&field, group, &last)).await;
+            for group in (0..GROUPS.len()).filter(|_| !last.is_empty()) {
+                if GROUPS[group].is_push {
+                    let _ = timeout(LEASES_END_WITHIN, drain_group(&field, group, &last)).await;
+                }
                 if timeout(DRAIN_MAX, reader::read_dead_letters(&field, group)).await.is_err() {
                     undone = Some("the dead letters were not read");
                 }
