@@ -49,8 +49,6 @@ services:
     image: localhost/trireme/namesrv
     build: { <<: *build, target: namesrv }
     network_mode: service:network
-    # compose.yaml explains this dependency.
-    depends_on: { network: { condition: service_started, restart: true } }
     volumes: ["namesrv:/data"]
 
   n0:
@@ -76,7 +74,6 @@ services:
     image: docker.io/library/haproxy:2.8
     restart: unless-stopped
     network_mode: service:network
-    depends_on: { network: { condition: service_started, restart: true } }
     volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
 
   console:

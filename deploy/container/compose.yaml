@@ -10,7 +10,10 @@
 #   BROKER_IP=10.0.0.7 LISTEN_IP=0.0.0.0 docker compose -f deploy/container/compose.yaml up
 #
 # The services share one network, so that the address that works outside works for the console too. A service of its own holds that
-# network: each of the others can be restarted alone.
+# network: each of the others can be restarted alone. No `depends_on` names that service, because Docker Compose would then restart
+# both at once, and leave the dependent one without a network. It comes first, because podman-compose follows the order of this file.
+#
+# The `start` and `restart` of podman-compose follow no order, so use its `down` and `up`. If you name services there, name `network` too.
 name: trireme
 
 x-service: &service
@@ -40,9 +43,6 @@ services:
     image: localhost/trireme/namesrv
     build: { <<: *build, target: namesrv }
     network_mode: service:network
-    # podman-compose needs this dependency for its start order. Without `restart`, Docker would restart both services at once, and this
-    # one would find no network to join.
-    depends_on: { network: { condition: service_started, restart: true } }
     volumes: ["namesrv:/data"]
 
   broker:
