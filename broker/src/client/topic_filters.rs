@@ -3,6 +3,7 @@
 //! Always true: the filters are in the order in which they appeared at this broker. Their versions say nothing about that: clients
 //! raise them at each rebalance.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -165,8 +166,8 @@ impl TopicFilters {
 impl KnownFilter {
     /// Whether it certainly wants every message that the other one wants.
     fn includes(&self, other: &Self) -> bool {
-        let has = |tag: &str| self.text.split(" || ").any(|own| own == tag);
-        &*self.text == "*" || other.text.split(" || ").all(has)
+        let tags: BTreeSet<&str> = self.text.split(" || ").collect();
+        &*self.text == "*" || other.text.split(" || ").all(|tag| tags.contains(tag))
     }
 
     fn filter(&self) -> Option<Filter> {
