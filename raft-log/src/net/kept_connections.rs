@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::net::connection::Connection;
-use crate::net::handshake::CallError;
+use crate::net::handshake::{CallError, within};
 use crate::net::question::{exchange, read_answer, send_question};
 use crate::storage::members::Member;
 
@@ -44,14 +44,12 @@ impl KeptConnections {
         member: &Member,
         connect: impl Future<Output = Result<Connection, CallError>>,
         question: Vec<u8>,
-        within: Duration,
+        answered_within: Duration,
     ) -> Result<Option<Vec<u8>>, CallError> {
         if let Some(mut kept) = self.take(member) {
             let confirmed = send_question(&mut kept.connection, question.clone());
-            if let Ok(Ok(true)) = timeout(CONFIRMED_WITHIN + kept.opened_in, confirmed).await {
-                let answer = timeout(within, read_answer(&mut kept.connection))
-                    .await
-                    .map_err(|_| CallError::TimedOut)??;
+            if let Ok(true) = within(CONFIRMED_WITHIN + kept.opened_in, confirmed).await {
+                let answer = within(answered_within, read_answer(&mut kept.connection)).await?;
                 self.keep(kept);
                 return Ok(Some(answer));
             }
@@ -60,8 +58,7 @@ impl KeptConnections {
         let began = Instant::now();
         let mut connection = connect.await?;
         let opened_in = began.elapsed();
-        let answer =
-            timeout(within, exchange(&mut connection, question)).await.map_err(|_| CallError::TimedOut)??;
+        let answer = within(answered_within, exchange(&mut connection, question)).await?;
         Ok(answer.inspect(|_| self.keep(Kept { to: member.clone(), connection, opened_in })))
     }
 
