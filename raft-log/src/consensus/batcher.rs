@@ -62,6 +62,8 @@ struct Queue {
     command_bytes: usize,
     /// The load when the task began to wait for a batch that is worth submitting; `None` while it does not wait for proposals.
     wanted: Option<Load>,
+    /// Whether a proposal has found the queue empty since the last `is_awaited`.
+    was_empty: bool,
 }
 
 impl Queue {
@@ -82,6 +84,7 @@ impl Queue {
             self.commands += 1;
             self.command_bytes += bytes;
         }
+        self.was_empty |= self.items.is_empty();
         self.items.push_back((kind, proposal, now));
     }
 
@@ -95,8 +98,9 @@ impl Queue {
 
     /// Whether the task waits for the batch that is there now. True only once for each time that it waits.
     fn is_awaited(&mut self, limits: &Limits, now: Instant) -> bool {
+        let was_empty = std::mem::take(&mut self.was_empty);
         // The first proposal has the task set its timer. A later one may come before that timer, which counts milliseconds.
-        let is_due = |falls_at: Instant| self.items.len() == 1 || now >= falls_at;
+        let is_due = |falls_at: Instant| was_empty || now >= falls_at;
         let is_awaited = self
             .wanted
             .is_some_and(|load| self.is_worth_a_batch(load, limits) || load.falls_at.is_some_and(is_due));
@@ -173,7 +177,7 @@ impl Batcher {
         self.queue.lock().items.is_empty()
     }
 
-    /// Queues a proposal; its ticket gets every outcome, a refusal included.
+    /// Queues a proposal; its ticket gets every outcome, a refusal included. The caller must then call `submit_queued`.
     pub(crate) fn propose(&self, kind: EntryKind, proposal: Proposal) {
         match self.admit(kind, proposal.records.len(), kind == EntryKind::System) {
             Ok(term) => self.enqueue(term, kind, proposal),
@@ -245,8 +249,12 @@ impl Batcher {
             return proposal.ticket.done(Err(reason));
         }
         queue.push(kind, proposal, now);
-        let is_awaited = queue.is_awaited(&self.limits, now);
-        drop(queue);
+    }
+
+    /// Wakes the task if it waits for the proposals that are queued now.
+    pub(crate) fn submit_queued(&self) {
+        let now = self.replica.runtime.now();
+        let is_awaited = self.queue.lock().is_awaited(&self.limits, now);
         if is_awaited {
             self.wake.notify_one();
         }
@@ -289,7 +297,7 @@ impl Batcher {
         }
     }
 
-    /// Takes the next batch, up to the limits. If it is not worth an entry yet, `propose` wakes the task when it is.
+    /// Takes the next batch, up to the limits. If it is not worth an entry yet, `submit_queued` wakes the task when it is.
     fn take_batch(&self, load: Load) -> Option<ProposedBatch> {
         // No more proposals come after a stop.
         let load =
@@ -460,6 +468,17 @@ mod tests {
             woken.push(queue.is_awaited(&LIMITS, Instant::now()));
         }
         assert_eq!(woken, [false, true, false]);
+    }
+
+    #[test]
+    fn proposals_that_are_queued_together_have_the_task_set_its_timer_once() {
+        let now = Instant::now();
+        let wanted = Some(Load { falls_at: Some(now + Duration::from_secs(1)), ..load(5) });
+        let mut queue = Queue { wanted, ..queue_of(2, 1, EntryKind::Records) };
+        assert!(queue.is_awaited(&LIMITS, now));
+        queue.wanted = wanted;
+        queue.push(EntryKind::Records, proposal(1).0, now);
+        assert!(!queue.is_awaited(&LIMITS, now));
     }
 
     /// A ticket that sends its outcome to the test.

@@ -10,6 +10,7 @@ use config::{Identity, LiveConfig, RaftPeer, number_of};
 use disk::{Bug, Reserve, Segments, planted};
 use parking_lot::{Mutex, RwLock};
 use raft_log::{RaftLog, Role, Waiting};
+use remoting::event_loop_tick::AtEnd;
 use runtime::{Runtime, watch};
 use store::{Admission, MessageStore};
 use store_dir::OwnedStore;
@@ -38,6 +39,8 @@ pub struct RaftReplica {
     pub(super) peers: Vec<RaftPeer>,
     pub(super) directory: Arc<OwnedStore>,
     pub(super) log: Arc<RaftLog>,
+    /// Submits the sends of a network thread's tick.
+    pub(super) submit_at_end: AtEnd,
     pub(super) store: Arc<MessageStore>,
     pub(super) state: Arc<LeaderState>,
     pub(super) addresses: Arc<ReplicaAddresses>,

@@ -9,6 +9,7 @@ use disk::{Bug, planted};
 use futures_util::future::BoxFuture;
 use protocol::body::HARuntimeInfo;
 use raft_log::{Freshness, Placed, ProposeError, Ticket};
+use remoting::event_loop_tick;
 use runtime::watch;
 
 use super::leader_state::{Inside, TransferGuard};
@@ -177,8 +178,15 @@ impl BrokerLog for RaftReplica {
             return append.done.appended(Err(LogError::FollowerFull { node }));
         }
         let is_move = append.admission == store::Admission::Move;
-        if let Some(proposal) = stamper::proposal(append, &self.in_flight, &self.store, self.runtime.now()) {
-            if is_move { self.log.propose_to_free_space(proposal) } else { self.log.propose(proposal) }
+        let proposal = stamper::proposal(append, &self.in_flight, &self.store, self.runtime.now());
+        let Some(proposal) = proposal else { return };
+        if is_move {
+            return self.log.propose_to_free_space(proposal);
+        }
+        self.log.queue(proposal);
+        // Sends that have arrived together share an entry. Woken at once, the log's thread would give the first one its own.
+        if !event_loop_tick::at_end(&self.submit_at_end) {
+            self.log.submit_queued();
         }
     }
 

@@ -147,6 +147,7 @@ impl ReplicaParts {
 
     fn assemble(self, config: &Config, started: Started) -> Arc<RaftReplica> {
         let Started { number, peers, segments, log, store, applier, opened_at } = started;
+        let submitting = Arc::clone(&log);
         Arc::new(RaftReplica {
             name: config.raft.group.clone(),
             number,
@@ -154,6 +155,7 @@ impl ReplicaParts {
             is_rescue: self.directory.facts().is_rescue,
             directory: self.directory,
             log,
+            submit_at_end: Arc::new(move || submitting.submit_queued()),
             store,
             state: Arc::new(LeaderState::new()),
             addresses: self.addresses,
