@@ -48,6 +48,9 @@ pub(super) fn check(exam: &mut Exam<'_>) {
     among_name_servers(exam, &AUTHENTICATION, |facts| facts.requires_authentication);
     among_name_servers(exam, &TLS, |facts| facts.requires_tls);
     open_routes(exam);
+    for broker in &exam.snapshot.brokers {
+        open_raft_ports(exam, broker);
+    }
     for cluster in BTreeSet::from_iter(exam.snapshot.brokers.iter().map(|broker| &broker.cluster)) {
         for protection in [&AUTHENTICATION, &AUTHORIZATION, &TLS] {
             among_brokers(exam, cluster, protection);
@@ -77,6 +80,23 @@ fn open_routes(exam: &mut Exam<'_>) {
         exam.add(Note, RULE, Subject::default(), summary)
             .advice("set authenticationEnabled=true on the name servers, as SECURITY.md describes.");
     }
+}
+
+/// Such a replica still takes part in its group, so nothing else shows the mistake. The paths themselves may differ.
+fn open_raft_ports(exam: &mut Exam<'_>, broker: &Broker) {
+    const KEY: &str = "tls.replication.trustCertPath";
+    let replicas = broker.processes.iter().filter(|one| one.raft.is_some() && one.settings.contains_key(KEY));
+    let (open, secured): (Vec<_>, Vec<_>) = replicas.partition(|one| one.settings[KEY].is_empty());
+    if open.is_empty() || secured.is_empty() {
+        return;
+    }
+    let summary = format!(
+        "the Raft port of {} needs no broker's certificate, unlike those of the other replicas",
+        list(open.iter().map(|one| one.title()))
+    );
+    let severity = Warning.once(!is_rolling(exam, broker));
+    exam.add(severity, RULE, Subject::broker(&broker.name), summary)
+        .advice(format!("set {KEY} there, and restart the broker."));
 }
 
 fn among_brokers(exam: &mut Exam<'_>, cluster: &str, protection: &Protection) {

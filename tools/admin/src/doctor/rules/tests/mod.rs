@@ -492,3 +492,17 @@ fn a_skipped_corrupt_message_is_a_warning() {
         [(Warning, "corrupt-messages")]
     );
 }
+
+#[test]
+fn an_open_raft_port_is_reported_only_beside_closed_ones() {
+    let with_paths = |paths: [&str; 3]| {
+        rules(|broker| {
+            for (process, path) in broker.processes.iter_mut().zip(paths) {
+                process.settings.insert("tls.replication.trustCertPath".to_owned(), path.to_owned());
+            }
+        })
+    };
+    assert_eq!(with_paths(["ca.pem", "ca.pem", ""]), [(Warning, "security-differs")]);
+    assert!(with_paths(["a.pem", "b.pem", "c.pem"]).is_empty());
+    assert!(with_paths([""; 3]).is_empty());
+}
