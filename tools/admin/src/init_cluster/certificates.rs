@@ -2,6 +2,7 @@
 //!
 //! Always true: the CA's key is only in `secrets`, no key is lost, and each certificate has passed the handshake of two replicas.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -18,11 +19,16 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SerialNumber, date_time_ymd,
 };
+use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::directory::{Directory, File};
-use super::plan::Plan;
+use super::plan::{Plan, joined};
 use super::secrets::{random_bytes, random_hex};
+use crate::warn;
 
 const AUTHORITY_KEY: &str = "secrets/ca.key";
 const AUTHORITY_CERTIFICATE: &str = "secrets/ca.pem";
@@ -105,6 +111,7 @@ pub(super) async fn copy(
     }
     let mut authority = read("ca.pem")?;
     verify(&supplied, &authority).await?;
+    supplied.iter().for_each(|pair| warn_of_missing_names(pair, plan, former));
 
     let trusted = directory.read(TRUSTED)?.or(directory.read("admin/conf/ca.pem")?);
     let mut change = None;
@@ -134,6 +141,26 @@ pub(super) async fn copy(
         directory.add(File::public(certificate_path(&host), certificate));
     }
     Ok((trust(directory, plan, &authority).await?, change))
+}
+
+/// This is no error, because servers and remoting clients check no name. Clients use the former address until they have moved.
+fn warn_of_missing_names(pair: &Pair, plan: &Plan, former: Option<&Plan>) {
+    let Pair { host, certificate, .. } = pair;
+    let Ok(der) = CertificateDer::from_pem_slice(certificate.as_bytes()) else { return };
+    let Ok(parsed) = ParsedCertificate::try_from(&der) else { return };
+    let sets = former.into_iter().chain([plan]).flat_map(|plan| &plan.sets);
+    let addresses = sets.filter(|set| set.hosts().any(|known| known == host)).flat_map(|set| &set.address);
+    let mut names = BTreeSet::from_iter(addresses.map(ToString::to_string).chain([host.clone()]));
+    names.retain(|name| {
+        ServerName::try_from(name.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_err())
+    });
+    if !names.is_empty() {
+        warn(&format!(
+            "{host}.pem does not name {}. Clients that check names cannot connect there, such as Prometheus and the gRPC clients \
+             for Python and Node.js: extend its subjectAltName before you install it",
+            joined(names, " or ")
+        ));
+    }
 }
 
 /// Gives the CA's certificate to servers and clients, and checks the machines' certificates against it.

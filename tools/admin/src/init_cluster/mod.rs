@@ -31,6 +31,9 @@ use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::warn;
 
+/// The steps of a run that has failed.
+const STEPS_FILE: &str = ".postponed-steps";
+
 pub(crate) const COMMAND: Command = Command {
     name: "initCluster",
     about: "Write the files of a cluster with users and TLS. Run it again to renew the certificates, or to grow.",
@@ -86,14 +89,21 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     plan.has_own_certificates |=
         call.given.has("certificates") && authority != Some(AuthorityChange::TrustBoth);
 
+    let former_passwords = passwords.last_written(&directory, former.unwrap_or(&plan).main_host())?;
     let former_files = former.map(|former| files::all(former, &passwords)).unwrap_or_default();
     let checksums = match (former, stored.unwrap_or_default()) {
         (Some(former), stored) if !update::has_checksums(&stored) => {
-            release_0_6::adopt(&mut directory, former, &former_files)?
+            release_0_6::adopt(&mut directory, former, &files::all(former, &former_passwords))?
         }
         (_, stored) => stored,
     };
     let update = update::update(&mut directory, &checksums, &former_files, files::all(&plan, &passwords))?;
+    let steps = match former {
+        Some(former) => steps::later(out, &plan, former, &update.changed, authority),
+        None => steps::first(out, &plan),
+    };
+    let is_repeated = update.changed.is_empty() && authority.is_none();
+    let steps = with_postponed_steps(&mut directory, steps, is_repeated, !update.unmerged.is_empty())?;
     // The plan comes last, so that a run that is interrupted can be repeated. Its checksums could confirm a guessed password.
     directory.add(File::secret(PLAN_FILE, plan_file::text(&plan, &update.checksums)));
     directory.write()?;
@@ -104,16 +114,37 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         warn(&format!("most hosts are in zone {zone}, so the cluster stops if that zone fails"));
     }
     writeln!(call.out, "The files are in {out}. The certificates are valid until {expiry}.")?;
-    let steps = match former {
-        Some(former) => steps::later(out, &plan, former, &update.changed, authority),
-        None => steps::first(out, &plan),
-    };
+    if passwords != former_passwords {
+        write!(call.out, "{}", steps::NEW_PASSWORD)?;
+    }
     write!(call.out, "{steps}")?;
     ensure!(
         update.unmerged.is_empty(),
         "these files must change, but they have been edited, so the new text is beside them. Before you take the steps above, \
          merge each FILE.new into its FILE, and delete it:{}",
-        joined(update.unmerged.iter().map(|path| format!("\n    {out}/{path}.new")), "")
+        joined(update.unmerged.iter().map(|path| format!(" {out}/{path}.new")), "")
     );
     Ok(())
+}
+
+/// An operator repeats a run that has failed, but the plan has changed by then. So its steps are kept until a run succeeds.
+fn with_postponed_steps(
+    directory: &mut Directory,
+    steps: String,
+    is_repeated: bool,
+    fails: bool,
+) -> anyhow::Result<String> {
+    let (preface, steps) = match directory.read(STEPS_FILE)? {
+        Some(postponed) if is_repeated => (steps::POSTPONED, postponed),
+        Some(postponed) => {
+            (steps::POSTPONED, format!("{postponed}\nThe next steps are for a later change.\n{steps}"))
+        }
+        None => ("", steps),
+    };
+    if fails {
+        directory.add(File::public(STEPS_FILE, &steps));
+    } else {
+        directory.remove(STEPS_FILE.to_owned());
+    }
+    Ok(format!("{preface}{steps}"))
 }

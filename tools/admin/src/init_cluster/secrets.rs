@@ -10,6 +10,7 @@ use super::directory::{Directory, File};
 const PASSWORDS_FILE: &str = "secrets/passwords.properties";
 
 /// The password of each user.
+#[derive(Clone, PartialEq)]
 pub(super) struct Passwords {
     pub admin: String,
     pub broker: String,
@@ -52,6 +53,17 @@ impl Passwords {
             broker: of("broker")?,
             example: of("example")?,
             operator: of("operator")?,
+        })
+    }
+
+    /// The passwords of the last run, as this host's file has them. They differ after the operator has changed one in `secrets`.
+    pub fn last_written(&self, directory: &Directory, host: &str) -> anyhow::Result<Self> {
+        let text = directory.read(&format!("{host}/etc/trireme/namesrv.conf"))?.unwrap_or_default();
+        let after = |start: &str| text.rsplit_once(start)?.1.split('"').next();
+        Ok(Self {
+            admin: after(r#""admin","password":""#).unwrap_or(&self.admin).to_owned(),
+            broker: after(r#""broker","secretKey":""#).unwrap_or(&self.broker).to_owned(),
+            ..self.clone()
         })
     }
 }

@@ -7,6 +7,15 @@ use raft_rules::quoted;
 use super::certificates::AuthorityChange;
 use super::plan::{Group, Machine, MachineSet, Plan, joined};
 
+pub(super) const NEW_PASSWORD: &str = "
+The files have a new password. A running cluster keeps the former one, and would refuse them. So follow
+docs/operate/keys.md, which changes the password between the copy and the installation.
+";
+pub(super) const POSTPONED: &str = "
+The last run failed because of edited files, so here are its steps again. If you have taken them already, repeat only the
+copy and the installation.
+";
+
 /// Collects the text of the steps.
 struct Steps<'a> {
     /// The directory, as a word for a shell.
@@ -82,13 +91,18 @@ pub(super) fn later(
     steps.settings(former);
     steps.addresses(former, changed);
     steps.open_groups(former);
-    if plan.main_host() != former.main_host() {
+    // Release 0.6.0 wrote no files for the console, and an alert fires while it does not run.
+    let console_users = format!("{}/console/console-users.properties", plan.main_host());
+    if plan.main_host() != former.main_host() || changed.contains(&console_users) {
         steps.console();
     } else if plan.name_servers() != former.name_servers() {
         steps.say("If the console runs, restart it, so that it knows the new name servers.");
     }
     if changed.iter().any(|path| path == "application/env") {
         steps.say(&format!("Give applications the new {out}/application/env."));
+    }
+    if changed.iter().any(|path| path.starts_with("admin/conf/")) {
+        steps.say(&format!("Replace any copies of {out}/admin."));
     }
     if changed.iter().any(|path| path.starts_with("monitoring/")) {
         steps.say(&format!("Give Prometheus the new files in {out}/monitoring."));
@@ -129,15 +143,11 @@ impl<'a> Steps<'a> {
         if let Some(ip) = set.virtual_ip() {
             self.say(&format!("For the virtual IP {ip}, first install keepalived and nftables on {hosts}."));
         }
-        match &set.address {
-            Some(address) if self.plan.has_own_certificates => {
-                self.say(&format!("The certificates of {hosts} must also name {address}: gRPC clients check that."));
-            }
-            Some(_) => {}
-            None => self.say(
+        if set.address.is_none() {
+            self.say(
                 "This cluster has neither --virtual-ip nor --load-balancer. When a leader fails, remoting clients pause for up to 33 s.\n\
                  A gRPC client with one endpoint waits until the machine of that endpoint is back.",
-            ),
+            );
         }
     }
 
@@ -233,13 +243,11 @@ impl<'a> Steps<'a> {
             if set.index >= former.sets.len() {
                 self.run(&format!("On {hosts}, start the services"), [enable(set)]);
             } else if has_new_mode || plan.ports(set) != ports {
-                let name_server = if has_new_mode && set.has_name_servers() { " mqnamesrv" } else { "" };
+                let services =
+                    if has_new_mode && set.has_name_servers() { "mqnamesrv mqbroker" } else { "mqbroker" };
                 self.run(
                     &format!("On {hosts}, one machine after the other, restart and wait"),
-                    [
-                        format!("systemctl restart{name_server} mqbroker"),
-                        format!("for port in {ports}; do mqadmin waitForReplica -b HOST:$port; done"),
-                    ],
+                    restart(services, &ports),
                 );
             }
             for group in plan.groups[former.groups.len()..].iter().filter(|group| plan.voters(group) == set) {
@@ -276,23 +284,37 @@ impl<'a> Steps<'a> {
 
     /// Gives the running replicas the settings that name other machines.
     fn settings(&mut self, former: &Plan) {
-        let values = |plan: &Plan, set: &MachineSet, group: &Group| {
-            [
-                ("namesrvAddr", plan.name_servers()),
-                ("dLegerPeers", plan.peers(set, group)),
-                ("preferredLeaderIds", format!("n{}", plan.preferred_leader(set, group).number)),
-            ]
-        };
-        let mut commands = Vec::new();
-        for (old, set) in former.sets.iter().zip(&self.plan.sets) {
+        let plan = self.plan;
+        for (old, set) in former.sets.iter().zip(&plan.sets) {
+            let mut updates = Vec::new();
+            let mut edits = Vec::new();
             for group in former.groups_on(old) {
-                let before = values(former, old, group);
-                for (key, value) in values(self.plan, set, group).iter().filter(|new| !before.contains(new)) {
-                    commands.push(on_each(set, &update_setting("$host", group, key, value)));
+                let update =
+                    |key: &str, value: &str| on_each(set, &update_setting("$host", group, key, value));
+                if plan.name_servers() != former.name_servers() {
+                    updates.push(update("namesrvAddr", &plan.name_servers()));
+                }
+                let peers = plan.peers(set, group);
+                let leader = plan.preferred_leader(set, group).number;
+                if leader != former.preferred_leader(old, group).number {
+                    // A broker refuses either setting alone, because its preferred leader must be among its peers.
+                    edits.push(format!(
+                        "sed -i -e '/^dLegerPeers=/s/=.*/={peers}/' -e '/^preferredLeaderIds=/s/=.*/=n{leader}/' /etc/trireme/{}.conf",
+                        group.file_name()
+                    ));
+                } else if peers != former.peers(old, group) {
+                    updates.push(update("dLegerPeers", &peers));
                 }
             }
+            self.administer("update the running replicas", updates);
+            if !edits.is_empty() {
+                let kept = joined(set.hosts().filter(|host| old.hosts().any(|known| known == *host)), ", ");
+                self.run(
+                    &format!("On {kept}, one machine after the other, replace the preferred leader"),
+                    edits.into_iter().chain(restart("mqbroker", &former.ports(old))),
+                );
+            }
         }
-        self.administer("update the running replicas", commands);
     }
 
     /// A new address and a reload of HAProxy both disconnect clients, so remoting clients use the leaders meanwhile.
@@ -354,6 +376,13 @@ fn enable(set: &MachineSet) -> String {
     let name_server = if set.has_name_servers() { " mqnamesrv" } else { "" };
     let keepalived = if set.virtual_ip().is_some() { " keepalived" } else { "" };
     format!("systemctl enable --now{name_server} mqbroker{keepalived}")
+}
+
+fn restart(services: &str, ports: &str) -> [String; 2] {
+    [
+        format!("systemctl restart {services}"),
+        format!("for port in {ports}; do mqadmin waitForReplica -b HOST:$port; done"),
+    ]
 }
 
 fn add_replica(group: &Group, machine: &Machine, is_standby: bool) -> [String; 2] {

@@ -117,7 +117,9 @@ fn a_change_of_an_edited_file_fails_every_run_until_it_is_merged() {
     }
     let merged = workstation.edit(BROKER_A, "Address=", "Address=10.0.0.9:10911");
     fs::remove_file(workstation.path(&beside)).unwrap();
-    workstation.init("");
+    let step = "raftGroupAddress -v 10.0.0.9:10911";
+    assert_eq!(workstation.init("--virtual-ip 10.0.0.9").out.matches(step).count(), 1);
+    assert!(!workstation.init("").out.contains(step));
     assert_eq!(workstation.read(BROKER_A), merged);
 }
 
@@ -131,6 +133,36 @@ fn a_changed_password_reaches_every_file() {
     }
     workstation.init("--virtual-ip 10.0.0.9");
     assert!(workstation.files().values().all(|text| !text.contains(former)));
+}
+
+#[test]
+fn a_password_can_change_in_the_first_run_after_release_0_6() {
+    for user in ["admin", "broker"] {
+        let workstation = Workstation::of_release_0_6("virtual-ip");
+        let passwords = workstation.settings("secrets/passwords.properties");
+        let former = passwords.get(user).unwrap();
+        workstation.edit("secrets/passwords.properties", former, "another");
+        assert_in_order(&workstation.init("").out, &["keys.md", "/install", "enable --now mqconsole"]);
+        for (name, text) in workstation.files() {
+            assert!(!text.contains(former) || name.contains(".0.6.0"), "{name}");
+        }
+        let renewal = workstation.init("").out;
+        assert!(!renewal.contains("keys.md") && !renewal.contains("mqconsole"), "{renewal}");
+    }
+}
+
+#[test]
+fn own_certificates_that_lack_a_name_get_a_warning() {
+    let workstation = Workstation::with_virtual_ip();
+    workstation.take_certificates_of(&workstation);
+    assert_eq!(workstation.init("--certificates own").errors, "");
+    let errors = workstation.init("--certificates own --load-balancer lb").errors;
+    assert!(errors.contains("mq1.pem does not name lb."), "{errors}");
+
+    let workstation = Workstation::with_virtual_ip();
+    workstation.take_certificates_of(&Workstation::with_cluster(HOSTS));
+    let errors = workstation.init("--certificates own").errors;
+    assert!(errors.contains("mq1.pem does not name 10.0.0.9."), "{errors}");
 }
 
 #[test]
@@ -194,6 +226,56 @@ fn voters_list_only_their_site_and_standbys_have_their_own_address() {
     workstation.assert_settings(BROKER_A, &[("dLegerPeers", &format!("{second};{first}"))]);
     assert!(workstation.read("application/env").contains(" ENDPOINTS='10.1.0.9:8081'"));
     assert!(workstation.init("--hosts mq0,mq1,mq9").out.contains("addReplica --standby -b broker-a -i n6"));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_steps_replace_a_preferred_leader_and_its_peer_entry_together() {
+    let workstation = Workstation::with_cluster(&format!("{HOSTS} --groups 2"));
+    let name = "mq0/etc/trireme/broker-b.conf";
+    fs::copy(workstation.path(name), workstation.path("broker-b.conf")).unwrap();
+    let steps = workstation.init("--hosts mq0,mq3,mq2").out;
+    assert_in_order(
+        &steps,
+        &["removeReplica -b broker-b", ":10911 -k dLegerPeers", "On mq0, mq2,", "restart mqbroker"],
+    );
+    assert!(!steps.contains(":10921 -k dLegerPeers"), "{steps}");
+    let edit = steps.lines().find(|line| line.contains("sed -i")).unwrap().replace("/etc/trireme/", "");
+    assert!(
+        Command::new("sh").args(["-c", &edit]).current_dir(workstation.path("")).status().unwrap().success()
+    );
+    let expected = [("dLegerPeers", "n0-mq0:40921;n3-mq3:40921;n2-mq2:40921"), ("preferredLeaderIds", "n3")];
+    workstation.assert_settings("broker-b.conf", &expected);
+    workstation.assert_settings(name, &expected);
+    assert!(!workstation.init("--hosts mq0,mq3,mq4").out.contains("restart mqbroker"));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_import_script_names_the_settings_of_rocketmq_that_the_raft_group_lacks() {
+    let workstation = Workstation::with_cluster(HOSTS);
+    let script = workstation.read("mq0/import").replace("/etc/trireme", "mq0/etc/trireme");
+    let stubs = "id() { echo 0; }; chown() { :; }; runuser() { :; }; mqbroker() { printf '%s=\\n' fileReservedTime flushDiskType; }";
+    let import = |setting: &str| {
+        let text =
+            format!("brokerName=broker-a\nstorePathRootDir=/old\nflushDiskType = SYNC_FLUSH\r\n{setting}\n");
+        fs::write(workstation.path("old.conf"), text).unwrap();
+        let script = format!("exec 2>&1; {stubs}\n{script}");
+        let mut bash = Command::new("bash");
+        let ended = bash
+            .args(["-c", &script, "import", "old.conf"])
+            .current_dir(workstation.path(""))
+            .output()
+            .unwrap();
+        (ended.status.success(), String::from_utf8(ended.stdout).unwrap())
+    };
+    let (is_done, said) = import("fileReservedTime=720");
+    assert!(
+        is_done && said.contains("setting fileReservedTime") && !said.contains("setting flush"),
+        "{said}"
+    );
+    let (is_done, said) = import("mappedFileSizeCommitLog=8388608");
+    assert!(!is_done && said.contains("Add mappedFileSizeCommitLog=8388608"), "{said}");
 }
 
 #[test]
