@@ -142,6 +142,7 @@ impl RouteTable {
         self.leave_old_name(&new);
         let entered = self.enter(&new);
         if entered.is_source {
+            self.confirm_topics(&new);
             self.take_topics(&new, entered.first);
         }
         let min_id_change = entered.is_new_min.then(|| self.min_id_change(&new)).flatten();
@@ -252,6 +253,7 @@ impl RouteTable {
             enable_acting_master: false,
             raft_group: false,
             fence: i64::MIN,
+            unconfirmed_topics: BTreeSet::new(),
         });
         let before = (broker.shown_addresses(), broker.zone.clone(), broker.enable_acting_master);
         let min_before = broker.min_id().unwrap_or(MASTER_ID);
@@ -281,6 +283,22 @@ impl RouteTable {
             self.generation += 1;
         }
         entered
+    }
+
+    /// A follower that replays its log registers topics that were deleted later. So the topics that a follower adds stay only if
+    /// the leader has them too. A replica that has just taken id 0 registers all of its topics.
+    fn confirm_topics(&mut self, new: &Registration) {
+        let name = &new.broker_name;
+        let Some(broker) = self.brokers.get_mut(name).filter(|broker| broker.raft_group) else { return };
+        if new.broker_id != MASTER_ID {
+            let topics = &self.topics;
+            let is_added =
+                |topic: &&String| topics.get(*topic).is_none_or(|topic| !topic.queues.contains_key(name));
+            broker.unconfirmed_topics.extend(new.topics.keys().filter(is_added).cloned());
+        } else if !broker.unconfirmed_topics.is_empty() {
+            let unconfirmed = std::mem::take(&mut broker.unconfirmed_topics);
+            self.drop_queues(name, |topic| unconfirmed.contains(topic) && !new.topics.contains_key(topic));
+        }
     }
 
     /// Sets the topics of the broker name from its master, or from the replica that acts as master.

@@ -123,6 +123,8 @@ pub(crate) struct Broker {
     /// The highest state version (in a Raft group: term) that was registered as id 0, as far as a live process knows
     /// it.
     pub(crate) fence: i64,
+    /// The topics that a follower has added while no leader was registered.
+    pub(crate) unconfirmed_topics: BTreeSet<String>,
 }
 
 impl Broker {

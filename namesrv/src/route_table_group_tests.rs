@@ -116,3 +116,22 @@ fn a_raft_group_that_was_wholly_gone_starts_anew() {
     accept(&mut table, raft(0, 1, 1));
     assert_eq!(ports(&table, "T"), [(0, 1)]);
 }
+
+#[test]
+fn a_topic_that_a_follower_added_stays_only_if_the_leader_has_it() {
+    let replaying = Registration { topics: topics(&["T", "TBW102", "deleted"]), ..raft(1, 1, 5) };
+    let mut table = table_with([replaying]);
+    assert_eq!(ports(&table, "deleted"), [(0, 1)]);
+    accept(&mut table, raft(0, 2, 5));
+    assert!(table.route("deleted").is_none());
+    // The leader's later registrations have only the changed topics.
+    accept(&mut table, Registration { topics: topics(&["new"]), ..raft(0, 2, 5) });
+    assert_eq!(ports(&table, "T"), [(0, 2), (1, 1)]);
+}
+
+#[test]
+fn a_new_leader_removes_no_topic_of_the_former_leader() {
+    let with_recent = |id| Registration { topics: topics(&["T", "TBW102", "recent"]), ..raft(id, 1, 5) };
+    let table = table_with([with_recent(0), with_recent(1), raft(0, 2, 6)]);
+    assert_eq!(ports(&table, "recent"), [(0, 2), (1, 1)]);
+}
