@@ -1,9 +1,39 @@
 """The trial of a cluster that is configured by hand."""
 
 from .checks import FIRST_MESSAGE, NEW_CERTIFICATE, SERVERS
-from .manual import Step, follow
+from .growth import RETIRED, TAKE_OVER, at_other_site
+from .manual import Step, follow, on
 
 PAGE = "deploy/by-hand.md"
+
+
+def serves(title: str, host: str) -> Step:
+    commands = f"""
+for port in 10911 10921 10931; do mqadmin waitForReplica -b {host}:$port; done
+for name in broker-a broker-b broker-c; do mqadmin sendMessage -t orders -b $name -i 0 -p after | grep SEND_OK; done
+{FIRST_MESSAGE}
+"""
+    return Step(title, "mq5", commands)
+
+
+def second_site() -> list[Step]:
+    standbys = "mq3, mq4 and mq5"
+    issue, install = map(at_other_site, follow(PAGE, "Issue certificates"))
+    return [
+        *on(standbys, follow(PAGE, "Install the package")),
+        issue._replace(where="mq0"),
+        install._replace(where=standbys),
+        *follow(PAGE, "Add a second site"),
+        *follow(TAKE_OVER, "Disaster recovery: take over at the second site", "Begin new Raft groups"),
+        *follow(PAGE, "Switch the balancer"),
+        Step("the other standbys retire", "mq4 and mq5", RETIRED),
+        *follow(TAKE_OVER, "Add the other replicas"),
+        serves("the second site serves", "lb"),
+        *follow(PAGE, "Make the old site the standby", "Grow to five voters"),
+        Step("one of three sites is lost", "mq3 and mq4", "ip link set eth0 down"),
+        serves("the other two serve", "lb"),
+        Step("the site returns", "mq3 and mq4", "ip link set eth0 up"),
+    ]
 
 
 def by_hand() -> list[Step]:
@@ -23,4 +53,5 @@ def by_hand() -> list[Step]:
         Step("the new certificate is in use", "mq0, then on mq1, then on mq2", NEW_CERTIFICATE),
         *follow("operate/replace-a-machine.md", "A lost disk"),
         Step("the first message is kept", SERVERS, FIRST_MESSAGE),
+        *second_site(),
     ]

@@ -46,6 +46,10 @@ trap "kill $!" EXIT
 timeout 180 sh -c 'while grep -qvxFf received sent; do sleep 1; done'
 wc -l sent received
 """
+NO_RESCUE_USER = """
+for name in broker-a broker-b broker-c; do mqadmin listUser -b $name; done > users
+! grep rescue users
+"""
 ALL_STORED = """
 ROCKETMQ_HOME=cluster/admin mqadmin tail Greetings --exit > stored
 ! grep -vxFf stored sent
@@ -58,12 +62,15 @@ def refused_installation(edit: str, reason: str) -> Step:
     return Step(f"the script refuses: {reason}", "mq1", commands)
 
 
-def application() -> list[Step]:
+def orders() -> list[Step]:
     return [
-        *follow(INSTALL, "Send a message from Java"),
         *follow("deploy/users.md"),
         Step("the first order", "mq0", "mqadmin sendMessage -t orders -k order-1 -p first-order"),
     ]
+
+
+def application() -> list[Step]:
+    return [*follow(INSTALL, "Send a message from Java"), *orders()]
 
 
 def installation() -> list[Step]:
@@ -125,7 +132,8 @@ def load_balancer() -> list[Step]:
         *application(),
         *follow("deploy/balancer.md", "Reload it"),
         *follow(operating.UPGRADE, "Upgrade from the archive"),
-        *operating.backup_and_restore(),
+        *operating.backup_and_restore(changes_passwords=True),
+        Step("the temporary user is gone", "mq0", NO_RESCUE_USER),
         Step("the stores are marked", "mq2", "touch /data/mq/broker-{a,b,c}/mark"),
         *follow(operating.REPLACE, "A lost disk"),
         Step("the stores are new", "mq2", "! compgen -G '/data/mq/*/mark'"),

@@ -5,12 +5,16 @@ import re
 from .checks import FIRST_MESSAGE, JAVA, SERVERS, eventually, healthy
 from .generated import BEGIN_SENDS, CONSUME, END_SENDS, application, installation
 from .manual import Step, follow
+from .monitoring import monitoring
+from .operating import scheduled_backup
 
 BROKERS = "operate/brokers.md"
 SECOND_SITE = "second-site.md"
 TAKE_OVER = "operate/take-over.md"
 
-RETIRED = eventually("mqadmin raftStatus -b $HOSTNAME:10911 | grep 'is retired'")
+RETIRED = eventually(
+    ". /etc/default/trireme; for port in $PORTS; do mqadmin raftStatus -b $HOSTNAME:$port | grep 'is retired' || exit; done"
+)
 SEND_MORE = f"""
 . cluster/application/env
 seq -f "$(date +%s)-%g" 40 | tee -a sent | {JAVA} Send
@@ -25,28 +29,30 @@ dpkg-deb --fsys-tarfile trireme_*.deb | tar -xO ./etc/trireme/namesrv.conf > /et
 ~/mq1/install
 grep -x authenticationEnabled=true /etc/trireme/namesrv.conf
 """
-
-
-def monitoring() -> list[Step]:
-    query = "promtool query instant http://127.0.0.1:9090"
-    return [
-        *follow("operate/console.md", "Start the console"),
-        *follow("operate/alerts.md"),
-        Step(
-            "three brokers and the console are scraped", "workstation", eventually(f"{query} 'sum(up)' | grep '=> 4 '")
-        ),
-        Step("Prometheus stops", "workstation", "systemctl stop prometheus"),
-    ]
+EDIT_OPTIONS = """sed -i '/^MQBROKER_OPTIONS=/s/"$/ --set regionId=DefaultRegion"/' /etc/default/mqbroker"""
+MERGE_BY_HAND = f"""
+cp /etc/default/mqbroker edited
+for run in 1 2; do (! ~/mq2/install 2>&1) | grep 'delete it: /etc/default/mqbroker.new$'; done
+cmp edited /etc/default/mqbroker
+mv /etc/default/mqbroker.new /etc/default/mqbroker
+{EDIT_OPTIONS}
+"""
 
 
 def same_machines() -> list[Step]:
+    write_files, *add_group = follow(BROKERS, "Add a Raft group on the same machines")
     return [
         *installation(),
         *application(),
         Step("install secures the package's sample again", "mq1", SAMPLE_RETURNS),
-        *monitoring(),
-        Step("the operator edits a file", "mq1", "echo TRIREME_LOG=info,openraft=off >> /etc/default/mqbroker"),
-        *follow(BROKERS, "Add queues", "Add a Raft group on the same machines"),
+        *follow(BROKERS, "Add queues"),
+        Step("the operator adds a line", "mq1", "echo TRIREME_LOG=info,openraft=off >> /etc/default/mqbroker"),
+        Step("the operator edits a line that has to change", "mq2", EDIT_OPTIONS),
+        write_files,
+        Step("install fails until the operator has merged the file", "mq2", MERGE_BY_HAND),
+        *add_group,
+        Step("the edits are kept", "mq1 and mq2", "grep -E 'TRIREME_LOG|regionId' /etc/default/mqbroker"),
+        *monitoring(brokers=6),
         *NEW_GROUP_SERVES,
         *follow(BROKERS, "Remove brokers"),
         Step("the first message is kept", "mq0", FIRST_MESSAGE),
@@ -60,17 +66,19 @@ def new_machines() -> list[Step]:
         *application(),
         *follow(BROKERS, "Add a Raft group on new machines"),
         *NEW_GROUP_SERVES,
+        *scheduled_backup("mq1", "broker-a"),
+        *scheduled_backup("mq4", "broker-b"),
         healthy(),
     ]
 
 
-def way_back(step: Step) -> Step:
+def at_other_site(step: Step) -> Step:
     """The step with the machines and replicas of the two sites exchanged."""
 
     def exchanged(text: str) -> str:
         return re.sub(r"\b(mq|n)([0-5])\b", lambda found: f"{found[1]}{(int(found[2]) + 3) % 6}", text)
 
-    return Step(f"{step.title}, back", exchanged(step.where), exchanged(step.commands))
+    return Step(f"{step.title}, at the other site", exchanged(step.where), exchanged(step.commands))
 
 
 def second_site() -> list[Step]:
@@ -83,10 +91,11 @@ def second_site() -> list[Step]:
         *follow(SECOND_SITE, "Add standbys"),
         Step("the changed setting is kept", SERVERS, "grep -x fileReservedTime=96 /etc/trireme/broker-a.conf"),
         Step("a standby reports its lag", "mq0", "mqadmin raftStatus -b mq3:10911 | grep '^#Lag'"),
+        *monitoring(brokers=6),
         *follow(SECOND_SITE, "Rehearse a take-over"),
         Step("a producer begins", "workstation", BEGIN_SENDS),
         *move,
-        *map(way_back, move),
+        *map(at_other_site, move),
         Step("the producer ends", "workstation", END_SENDS),
         Step("the standby catches up", "mq3", "mqadmin waitForReplica -b mq3:10911"),
         *follow(TAKE_OVER, "Disaster recovery: take over at the second site", "Begin new Raft groups"),

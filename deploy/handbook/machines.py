@@ -65,11 +65,11 @@ class Machine:
 
     def carry_out(self, commands: str) -> tuple[int, str]:
         """Runs commands as root in this machine; answers their output."""
-        # A name of its own, as `hostname` and $HOSTNAME show it.
+        # A name of its own, as `hostname` and $HOSTNAME show it. The shell reads all commands first, so none is input of another.
         shell = (
             f"hostname {self.name}; exec env -i HOSTNAME={self.name} HOME=/root "
             "PATH=/usr/local/bin:/usr/bin:/usr/sbin:/bin:/sbin "
-            f"chroot {self.root} bash -lc 'cd {self.home} && exec bash -euo pipefail'"
+            f"chroot {self.root} bash -lc 'cd {self.home} && exec bash -euo pipefail -c \"$(cat)\"'"
         )
         done = subprocess.run(
             ["ip", "netns", "exec", self.name, "unshare", "--uts", "bash", "-c", shell],

@@ -27,7 +27,6 @@ export ROCKETMQ_HOME=support
 """
 FROM_CRON = """
 env -i PATH=/usr/bin:/bin sh -c "$(cut -d ' ' -f 7- /etc/cron.d/trireme-backup)"
-test -d /var/backups/trireme/daily-*/broker-a
 """
 
 
@@ -94,6 +93,7 @@ def settings_and_keys() -> list[Step]:
     return [
         *follow("develop/change-filter.md"),
         *follow("operate/full-disk.md"),
+        *follow("operate/bulk-reads.md"),
         printing("fileReservedTime.*96", follow("operations.md")),
         *follow("operate/console.md", "Start the console"),
         *follow(KEYS, "An application's password", "The administrator's password", "The brokers' password"),
@@ -118,13 +118,26 @@ def restarts() -> list[Step]:
     ]
 
 
-def backup_and_restore() -> list[Step]:
+def scheduled_backup(machine: str, broker_name: str) -> list[Step]:
+    return [
+        *on(machine, follow(BACKUP, "Schedule a backup")),
+        Step("the job needs no login shell", machine, f"{FROM_CRON}test -d /var/backups/trireme/daily-*/{broker_name}"),
+    ]
+
+
+def backup_and_restore(changes_passwords: bool = False) -> list[Step]:
+    stop, replace, *start = follow(BACKUP, "Restore")
+    restore = [stop, replace]
+    if changes_passwords:
+        change = follow(KEYS, "The administrator's password", "The brokers' password")
+        restore = [*change, *restore, *follow(BACKUP, "A backup with former passwords")]
     only_earlier = "mqadmin tail -t orders --exit > stored\ngrep -x first-order stored\n! grep -x too-late stored"
     return [
-        *follow(BACKUP, "Back up", "Schedule a backup"),
-        Step("the job needs no login shell", "mq1", FROM_CRON),
+        *follow(BACKUP, "Back up"),
+        *scheduled_backup("mq1", "broker-a"),
         Step("a message follows the backup", "mq0", "mqadmin sendMessage -t orders -p too-late"),
-        *follow(BACKUP, "Restore"),
+        *restore,
+        *start,
         Step("the cluster has the backup's messages", SERVERS, only_earlier),
     ]
 
