@@ -216,9 +216,14 @@ impl<'a> Steps<'a> {
         let host = &new.host;
         self.run(&format!("On {host}, start the services"), [enable(set)]);
         let is_standby = self.plan.is_standby(set);
+        // mqadmin asks the first name server of its list, and no leader has registered at a new one yet.
+        let name_servers = self.plan.name_servers();
+        let others = name_servers.strip_prefix(&format!("{host}:9876;"));
+        let option = others.map(|others| format!(" -n {}", quoted(others))).unwrap_or_default();
         let commands = former.groups_on(set).flat_map(|group| {
-            let remove = format!("mqadmin removeReplica -b {} -i n{}", group.name, old.number);
-            add_replica(group, new, is_standby).into_iter().chain([remove])
+            let [add, wait] = add_replica(group, new, is_standby);
+            let remove = format!("mqadmin removeReplica -b {} -i n{}{option}", group.name, old.number);
+            [format!("{add}{option}"), wait, remove]
         });
         self.run(
             &format!("Then, on {host}, put its replicas in the place of those of {}", old.host),

@@ -279,6 +279,12 @@ fn the_import_script_names_the_settings_of_rocketmq_that_the_raft_group_lacks() 
 }
 
 #[test]
+fn the_replacement_of_the_first_host_asks_the_name_servers_that_know_the_leader() {
+    let steps = Workstation::with_cluster(HOSTS).init("--hosts mq3,mq1,mq2").out;
+    assert_in_order(&steps, &["-a mq3:40911 -n 'mq1:9876;mq2:9876'", "-i n0 -n 'mq1:9876;mq2:9876'"]);
+}
+
+#[test]
 fn growth_that_would_harm_the_cluster_is_refused() {
     let workstation = Workstation::with_virtual_ip();
     workstation.init("--groups 2");
