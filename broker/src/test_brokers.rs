@@ -61,19 +61,25 @@ pub(crate) async fn start(more: &[(&str, &str)]) -> Broker {
 
 /// A group of three replicas, which has a leader. The leader comes first.
 pub(crate) async fn start_group() -> Vec<Broker> {
+    start_group_with(&[]).await
+}
+
+/// Such a group, with these keys added.
+pub(crate) async fn start_group_with(more: &[(&str, &str)]) -> Vec<Broker> {
     let network = MemoryNetwork::new(7);
     let peers: Vec<String> = (1..=3).map(|number| format!("n{number}-{}:40911", host(number))).collect();
     let peers = peers.join(";");
     let mut brokers = Vec::new();
     for number in 1..=3 {
         let id = format!("n{number}");
-        let keys = [
+        let mut keys = vec![
             ("enableDLegerCommitLog", "true"),
             ("dLegerGroup", "broker-a"),
             ("dLegerPeers", peers.as_str()),
             ("dLegerSelfId", id.as_str()),
             ("handOverWaitTimeSeconds", "1"),
         ];
+        keys.extend_from_slice(more);
         brokers.push(start_one(&network, number, &keys).await);
     }
     while !brokers.iter().any(|broker| broker.parts().log.is_leader()) {

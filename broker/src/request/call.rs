@@ -17,10 +17,8 @@ use super::row::Request;
 
 impl Dispatch {
     /// Serves a request of another protocol's client, here or at the leader.
-    pub(crate) fn call(&self, mut command: RemotingCommand, mut caller: Caller) -> Call<'_> {
-        if !caller.user().is_empty() {
-            command.ext_fields.insert(auth::ACCESS_KEY, caller.user());
-        }
+    pub(crate) fn call(&self, command: RemotingCommand, mut caller: Caller) -> Call<'_> {
+        let command = with_user(command, &caller);
         let (number, waits) = (caller.number(), Waits::begin(&mut caller));
         let request = Request { command, caller, guard: self.parts.guard.clone(), repeats: 0 };
         let row = self.parts.table.find(request.command.code);
@@ -37,6 +35,14 @@ impl Dispatch {
         self.serve(request, reply);
         call
     }
+}
+
+/// Names the caller's user in a request. A leader refuses a forwarded request without one.
+fn with_user(mut command: RemotingCommand, caller: &Caller) -> RemotingCommand {
+    if !caller.user().is_empty() {
+        command.ext_fields.insert(auth::ACCESS_KEY, caller.user());
+    }
+    command
 }
 
 /// A call whose endpoint waits for the answer. That is `None` if the handler panicked.
@@ -88,9 +94,9 @@ impl Given {
         let Self { dispatch, request } = self;
         let take_back = dispatch.parts.table.find(request.command.code).and_then(|row| row.take_back);
         for command in take_back.map(|take_back| take_back(request, answer)).unwrap_or_default() {
-            // The client was admitted to the whole request, so nothing is checked again.
+            // The client was admitted to the whole request, so this replica checks nothing again.
             dispatch.serve_admitted(Request {
-                command,
+                command: with_user(command, &request.caller),
                 caller: request.caller.clone(),
                 guard: None,
                 repeats: 0,

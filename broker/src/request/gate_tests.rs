@@ -11,7 +11,7 @@ use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, sys_flag, topic};
 
 use crate::broker::Broker;
-use crate::test_brokers::{caller, start, start_group};
+use crate::test_brokers::{caller, start, start_group, start_group_with};
 
 const LONG_MS: i64 = 10_000;
 
@@ -129,6 +129,33 @@ async fn messages_of_an_answer_that_its_client_never_took_are_visible_at_once() 
         assert_eq!(bodies(&popped), [("first".to_owned(), count as i32)], "only what arrived is an attempt");
         give_back(&group[0], &popped).await;
     }
+    stop(group).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_returns_unread_messages_in_the_name_of_their_user() {
+    let keys = [
+        ("authenticationEnabled", "true"),
+        ("initAuthenticationUser", r#"{"username":"admin","password":"secret-1"}"#),
+        ("innerClientAuthenticationCredentials", r#"{"accessKey":"inner","secretKey":"secret-2"}"#),
+    ];
+    let group = start_group_with(&keys).await;
+    // The first users reach the followers.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let admin = || {
+        let text = b"20261221T060000Z";
+        let mac = auth::SigningKey::new("secret-1").mac(text);
+        crate::request::Caller::new(std::sync::Arc::clone(caller().channel()), "admin").signed(text, &mac)
+    };
+    assert_eq!(group[0].dispatch().call(message("first"), admin()).await.unwrap().code, 0);
+    let unread = group[1].dispatch().call(pop(LONG_MS), admin());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let hidden = group[0].dispatch().call(pop(0), admin()).await.unwrap();
+    assert!(bodies(&hidden).is_empty(), "the follower holds the message");
+    drop(unread);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let popped = group[0].dispatch().call(pop(0), admin()).await.unwrap();
+    assert_eq!(bodies(&popped), [("first".to_owned(), 0)]);
     stop(group).await;
 }
 
