@@ -14,7 +14,7 @@ REGISTRY = "registry.example.com/trireme"
 # The images stay out of the user's own storage.
 PODMAN = "podman --root $PWD/podman --storage-driver vfs"
 BUILD = f"{PODMAN} build --quiet --pull-never --layers=false --network none"
-TOOLS = ["env", "kill", "openssl", "pgrep", "sleep", "tee"]
+TOOLS = ["curl", "env", "kill", "openssl", "pgrep", "sleep", "tee"]
 
 
 def copy_libraries(programs: str, root: Path) -> None:

@@ -1,6 +1,8 @@
 """The steps that install releases of their own."""
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from . import release
@@ -23,30 +25,53 @@ def first_installations() -> None:
     """Each installation follows the last at once, so DNS may still have the former pods' addresses."""
     for number in range(1, 11):
         release.install()
+        for name, pod in release.objects("pods").items():
+            expect(pod["status"]["containerStatuses"][0]["restartCount"] == 0, f"{name} has restarted")
         print(f"  installation {number} has three voters", flush=True)
+
+
+@contextmanager
+def upgraded_from_previous(values: str, has_tls: bool) -> Iterator[Traffic]:
+    """Installs the previous release, and upgrades it. Its clients run until the block ends."""
+    release.package("previous", chart_of(RELEASE_0_6_0))
+    run(f"{INSTALL} {values}")
+    release.wait_until_healthy()
+    traffic = Traffic()
+    try:
+        traffic.start(has_tls)
+        release.package("current")
+        with traffic.without_failed_remoting_send():
+            follow("Upgrade")
+        follow("Test the release")
+        yield traffic
+    finally:
+        traffic.stop()
+    print(f"  {traffic}")
 
 
 def previous_release() -> None:
     """Upgrades a release with default values, and then turns on TLS and authentication."""
     release.prepare()
-    release.package("previous", chart_of(RELEASE_0_6_0))
-    run(INSTALL)
-    release.wait_until_healthy()
-    traffic = Traffic()
-    try:
-        traffic.start(has_tls=False)
-        release.package("current")
-        with traffic.without_failed_remoting_send():
-            follow("Upgrade")
-        follow("Test the release")
-    finally:
-        traffic.stop()
-    print(f"  {traffic}")
+    with upgraded_from_previous("", has_tls=False) as traffic:
+        expect_refusal(f"{UPGRADE} --set tls.existingSecret=mq-tls", "adds tls.existingSecret")
     follow("Secure an existing release")
     release.wait_until_healthy()
     follow("Test the release")
+    expect_refusal(f"{UPGRADE} --set tls.existingSecret=", "removes tls.existingSecret")
     for flow in traffic.flows:
         flow.check_stored()
+
+
+def previous_production() -> None:
+    """Upgrades a release with the production values and Secrets of 0.6.0, whose brokers needed tls.config.file."""
+    release.prepare(run(f"git -C {ROOT} show {RELEASE_0_6_0}:docs/kubernetes.md"))
+    values = f"-f {chart_of(RELEASE_0_6_0)}/values-production.yaml"
+    tls_file = r"--set 'broker.config.tls\.config\.file=/etc/rocketmq/tls.properties'"
+    with upgraded_from_previous(f"{values} {tls_file}", has_tls=True) as traffic:
+        expect_refusal(f"helm upgrade mq {ARCHIVE} -f {release.CHART}/values-production.yaml", "needs the keys tls.crt")
+        with traffic.without_failed_remoting_send():
+            follow("Convert the Secrets of 0.6.0")
+    follow("Test the release")
 
 
 def oldest_chart() -> None:
@@ -82,6 +107,7 @@ def other_values() -> None:
 
 STEPS = {
     "previous-release": previous_release,
+    "previous-production": previous_production,
     "oldest-chart": oldest_chart,
     "other-values": other_values,
     "first-installations": first_installations,

@@ -3,6 +3,8 @@
 Each step leaves a release that the next one can use. The caller checks the traffic after each step.
 """
 
+import json
+import re
 from pathlib import Path
 
 from . import release
@@ -21,10 +23,20 @@ def host(replica: str) -> str:
     return f"{replica}.mq-trireme-broker-0.mq.svc"
 
 
+def check_console() -> None:
+    """Signs in as the notes say. The brokers list their users only if the console has the administrator's password."""
+    (generated,) = re.findall(r"the password is (\w+)", run("kubectl logs deployment/mq-trireme-console"))
+    curl = f"{IN_POD} curl -fsSk -b /tmp/cookies -c /tmp/cookies -H Host:localhost -H X-Mqconsole:1"
+    run(f"{curl} --json @- https://{CONSOLE}/api/sign-in", json.dumps({"name": "admin", "password": generated}))
+    users = run(f"{curl} 'https://{CONSOLE}/api/users?broker=broker-0'")
+    expect('"name":"shop"' in users, f"the console does not list the user shop: {users}")
+
+
 def helm_test(_: Traffic) -> None:
     follow("Test the release")
     expect(run("kubectl logs mq-trireme-test -c read") == "hello\n", "helm test has not read its message")
     expect("https://localhost:8088" in run("helm get notes mq"), "the notes do not name the console's HTTPS address")
+    check_console()
     wait_for("the doctor to find nothing", lambda: succeeds(f"{ADMIN} doctor"))
 
 
@@ -35,6 +47,8 @@ def refusals(_: Traffic) -> None:
     expect_refusal(f"{IN_POD} mqadmin brokerStatus -n {NAME_SERVER} -b {GROUP}", "closed")
     expect_refusal(f"{with_tls} sendMessage -n {NAME_SERVER} -t orders -p unsigned", "username cannot be null")
     expect_refusal(f"{application('java-grpc', password='wrong')} produce shop=payments", "40100")
+    run(f"{IN_POD} curl -sS --cacert /tmp/ca.pem --http2 https://{GRPC}")
+    expect(not succeeds(f"{IN_POD} curl --http2-prior-knowledge http://{GRPC}"), "the gRPC port serves a plain client")
     run(f"cat cluster/a/etc/rocketmq/server.{{pem,key}} | {IN_POD} tee /tmp/member.pem")
     for replica in REPLICAS:
         run(f"{HANDSHAKE} {host(replica)}:40911 -cert /tmp/member.pem")
@@ -131,6 +145,7 @@ def password(traffic: Traffic) -> None:
     with traffic.without_failed_remoting_send():
         follow("Change the administrator's password")
     expect("new-admin-password" in run(f"{ADMIN} getUser -b {GROUP} -u admin"), "the brokers have the old password")
+    check_console()
     # The test deletes its topic at the name servers, which check the password too.
     follow("Test the release")
 

@@ -19,11 +19,11 @@ UPGRADE = f"helm upgrade mq {ARCHIVE} --reuse-values"
 Object = dict[str, Any]
 
 
-def blocks(heading: str) -> list[str]:
+def blocks(heading: str, page: str = PAGE) -> list[str]:
     """The commands under a heading. The placeholder <shop password> becomes shop-password."""
-    section = PAGE.split(f"# {heading}\n")[1].split("\n##")[0]
+    section = page.split(f"# {heading}\n")[1].split("\n##")[0]
     section = re.sub(r"<([a-z ]+)>", lambda found: found[1].replace(" ", "-"), section)
-    section = section.replace("helm install ", f"helm install {ON_ONE_NODE} ")
+    section = section.replace("--set image.registry", f"{ON_ONE_NODE} --set image.registry")
     found: list[str] = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     expect(found, f"the section {heading!r} has no commands")
     return found
@@ -96,11 +96,11 @@ def remove() -> None:
         run("kubectl delete namespace mq")
 
 
-def prepare() -> None:
+def prepare(page: str = PAGE) -> None:
     """Replaces the namespace by one that has only the page's Secrets, and admits only restricted pods."""
     remove()
     package("current")
-    run("rm -rf cluster\n" + blocks("Production settings")[0])
+    run("rm -rf cluster\n" + blocks("Production settings", page)[0])
     run("kubectl label namespace mq pod-security.kubernetes.io/enforce=restricted")
 
 

@@ -55,15 +55,13 @@ the same name. */ -}}
 {{- end }}
 {{- end }}
 
+{{- /* The mounts of brokers and of the test. The claim for backups is left out, because a finished test would block its deletion. */ -}}
 {{- define "trireme.brokerMounts" -}}
 - { name: data, mountPath: /data }
 {{- if .Values.broker.configSecret }}
 - { name: config, mountPath: /etc/trireme, readOnly: true }
 {{- end }}
 {{- include "trireme.securityMounts" . }}
-{{- if (.Values.backup).existingClaim }}
-- { name: trireme-backup, mountPath: /backup }
-{{- end }}
 {{- with .Values.broker.extraVolumeMounts }}
 {{ toYaml . }}
 {{- end }}
@@ -76,10 +74,6 @@ the same name. */ -}}
   secret: { secretName: {{ . }} }
 {{- end }}
 {{- include "trireme.securityVolumes" . }}
-{{- with (.Values.backup).existingClaim }}
-- name: trireme-backup
-  persistentVolumeClaim: { claimName: {{ quote . }} }
-{{- end }}
 {{- with .Values.broker.extraVolumes }}
 {{ toYaml . }}
 {{- end }}

@@ -1,4 +1,10 @@
 {{- $metricsPort := include "trireme.metricsPort" (dict "root" . "component" "broker") }}
+{{- $backupClaim := (.Values.backup).existingClaim }}
+{{- range .Values.broker.extraVolumeMounts }}
+{{- if and $backupClaim (eq (clean .mountPath) "/backup") }}
+{{- fail "broker.extraVolumeMounts already has /backup. Remove that mount, or leave backup.existingClaim out" }}
+{{- end }}
+{{- end }}
 {{- range .Values.addGroups }}
 {{- if ge (trimPrefix "broker-" . | int) (int $.Values.groups) }}
 {{- fail (printf "addGroups has %s, but the last group is broker-%d. Correct the name, or raise groups" . (sub $.Values.groups 1)) }}
@@ -142,8 +148,15 @@ spec:
           resources: {{ include "trireme.resources" (dict "root" . "values" .Values.broker) | nindent 12 }}
           securityContext: {{ include "trireme.replaced" (dict "defaults" (include "trireme.containerSecurity" .) "given" .Values.broker.securityContext) | nindent 12 }}
           volumeMounts: {{ include "trireme.brokerMounts" . | nindent 12 }}
-      {{- with include "trireme.brokerVolumes" . }}
-      volumes: {{ . | indent 8 }}
+            {{- if $backupClaim }}
+            - { name: trireme-backup, mountPath: /backup }
+            {{- end }}
+      {{- if or $backupClaim (include "trireme.brokerVolumes" .) }}
+      volumes: {{ include "trireme.brokerVolumes" . | indent 8 }}
+        {{- with $backupClaim }}
+        - name: trireme-backup
+          persistentVolumeClaim: { claimName: {{ quote . }} }
+        {{- end }}
       {{- end }}
   volumeClaimTemplates:
     - metadata:

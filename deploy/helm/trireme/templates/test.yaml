@@ -19,11 +19,8 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "trireme.name" . }}-test
-  labels:
-    {{- include "trireme.labels" . | nindent 4 }}
-    app.kubernetes.io/component: test
-  annotations:
-    helm.sh/hook: test
+  {{- $metadata := include "trireme.podMetadata" (dict "root" . "values" .Values.broker "own" (dict "app.kubernetes.io/component" "test")) | fromYaml }}
+  {{- merge (dict "annotations" (dict "helm.sh/hook" "test")) $metadata | toYaml | nindent 2 }}
 spec:
   {{- include "trireme.podSpec" (dict "root" . "values" (omit .Values.broker "affinity")) | nindent 2 }}
   # A step can fail until the name servers know the brokers and the new topic.
