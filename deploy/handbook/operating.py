@@ -149,7 +149,7 @@ def restore_drill() -> list[Step]:
         Step("mqadmin uses production by default", "workstation", "cp -r cluster/admin ~/.trireme"),
         Step("a topic is deleted by mistake", "workstation", "mqadmin deleteTopic -c DefaultCluster -t orders"),
         printing("Diff Total", follow("operate/restore-drill.md")),
-        Step("the topic is back", "mq0", FIRST_MESSAGE),
+        Step("the topic is back", "mq0", "mqadmin tail -t orders --exit | grep -x first-order"),
     ]
 
 
