@@ -37,7 +37,11 @@ impl RaftReplica {
                 // The state of this replica follows in a moment. A request that it admits before would be refused by the log.
                 hold.into_iter().for_each(Hold::keep);
                 // A replica that took over after our timeout leads all the same.
-                return if to.is_none() { Ok(()) } else { outcome };
+                return match (to, outcome) {
+                    (None, _) => Ok(()),
+                    (Some(to), Err(GroupError::TimedOut)) => self.await_election(to, deadline).await,
+                    (Some(_), outcome) => outcome,
+                };
             }
             let Some(target) = to.or_else(|| best_target(&status, self.number)) else { return Ok(()) };
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
@@ -52,6 +56,17 @@ impl RaftReplica {
             if let Err(error) = &outcome {
                 tracing::debug!(target, %error, "leadership transfer was not accepted; retrying");
             }
+        }
+    }
+
+    /// Waits for the next leader, and succeeds if that is `target`. The election of a distant or busy replica outlasts
+    /// `TAKEN_WITHIN`.
+    async fn await_election(&self, target: u64, deadline: tokio::time::Instant) -> Result<(), GroupError> {
+        let mut status = self.log.status();
+        let elected = status.wait_for(|status| status.leader.is_some());
+        match tokio::time::timeout_at(deadline, elected).await {
+            Ok(Ok(status)) if status.leader == Some(target) => Ok(()),
+            _ => Err(GroupError::TimedOut),
         }
     }
 

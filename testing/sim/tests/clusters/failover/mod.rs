@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use net::Link;
+use protocol::{RemotingCommand, RequestCode};
 use runtime::Runtime;
 use sim::world::{Cluster, Shape, address};
 use tokio::time::Instant;
@@ -167,13 +168,7 @@ fn a_busy_machine_changes_no_leader_in_twelve_hours() {
 fn a_replica_that_starts_400_ms_away_serves_as_the_leader() {
     with_client(Shape::Group(3), async |cluster, wire| {
         let far = 3;
-        let delay = Duration::from_millis(200);
-        for other in cluster.brokers().filter(|other| *other != far) {
-            for (from, to) in [(far, other), (other, far)] {
-                let link = Link { delay_min: delay, delay_max: delay };
-                cluster.network().set_link_between(address(from), address(to), Some(link));
-            }
-        }
+        delay_links(cluster, far, Duration::from_millis(200));
         // The manual asks for timeouts in proportion to the round trip.
         for number in 1..=3 {
             let machine = cluster.machine_mut(number);
@@ -191,4 +186,38 @@ fn a_replica_that_starts_400_ms_away_serves_as_the_leader() {
         assert_eq!(cluster.leader(), Some(far));
         send(cluster, wire, 3, 100).await;
     });
+}
+
+#[test]
+fn a_transfer_to_a_replica_200_ms_away_reports_its_success() {
+    with_client(Shape::Group(3), async |cluster, wire| {
+        for number in 1..=3 {
+            let machine = cluster.machine_mut(number);
+            machine.configure("raftElectionTimeoutMin", "3000");
+            machine.configure("raftElectionTimeoutMax", "5000");
+            machine.kill();
+        }
+        tokio::time::sleep(LEASE).await;
+        cluster.start_all();
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        let (_, leader) = next_leader(cluster, 0).await;
+        let far = leader % 3 + 1;
+        delay_links(cluster, far, Duration::from_millis(100));
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let transfer =
+            RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", &format!("n{far}"));
+        assert!(matches!(wire.ask(Member::from(leader - 1), transfer).await, Ended::Ok(_)));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(cluster.leader(), Some(far));
+    });
+}
+
+/// Delays the packets between one broker and the others, in each direction.
+fn delay_links(cluster: &Cluster, far: u8, delay: Duration) {
+    for other in cluster.brokers().filter(|other| *other != far) {
+        for (from, to) in [(far, other), (other, far)] {
+            let link = Link { delay_min: delay, delay_max: delay };
+            cluster.network().set_link_between(address(from), address(to), Some(link));
+        }
+    }
 }
