@@ -28,6 +28,9 @@ const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// The usual latency is the third highest of so many calm samples. It includes a disk's ordinary jitter, and no single stall.
 const CALM_SAMPLES: usize = 64;
 const USUAL_RANK: usize = 3;
+/// When reads begin, a sample that is so many times as slow as all recent ones belongs to a slow period that has ended.
+const ENDED_FACTOR: u32 = 4;
+const RECENT_SAMPLES: usize = 8;
 /// The usual latency may stem from a slow period that has ended, so a replay measures it again after this time.
 const REMEASURE_AFTER: Duration = Duration::from_secs(30);
 /// Commits are slow when they take half as long again as usual, and at least this much longer.
@@ -97,6 +100,8 @@ impl BulkRate {
     pub(super) fn note_read(&mut self, now: Instant, bytes: usize) {
         if !is_recent(self.last_read, now) {
             self.phase = Some(Phase::Start { since: now });
+            let recent = self.calm.iter().take(RECENT_SAMPLES).copied().fold(SLOW_MIN, Duration::max);
+            self.calm.retain(|calm| *calm <= recent * ENDED_FACTOR);
         }
         self.last_read = Some(now);
         if let Some(sample) = &mut self.sample {

@@ -147,9 +147,14 @@ fn the_rate_follows_a_capacity_that_changes() {
 }
 
 #[test]
+fn a_slow_period_that_has_ended_before_a_replay_is_not_the_usual_latency() {
+    FULL_CARD.assert_serves_both(10..30, &|ms| Some(if (2000..3000).contains(&ms) { 200 } else { 4 }));
+}
+
+#[test]
 fn a_latency_that_was_learned_in_a_slow_period_is_measured_again() {
     for slow_ms in [30, 500] {
-        FULL_CARD.assert_serves_both(BEGIN + 33..55, &|ms| Some(if ms < 6000 { slow_ms } else { 4 }));
+        FULL_CARD.assert_serves_both(BEGIN + 33..55, &|ms| Some(if ms < 7000 { slow_ms } else { 4 }));
     }
 }
 
