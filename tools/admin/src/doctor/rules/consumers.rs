@@ -52,7 +52,7 @@ fn skipped(exam: &mut Exam<'_>) {
         let summary = "members with an old filter may have skipped messages that a newer filter wants";
         let absent = skips.iter().map(|skip| skip.absent_filter.as_ref()).reduce(Option::and).flatten();
         let cause = match absent {
-            Some(filter) => format!("no member has had the filter \"{filter}\" since, which is normal after a rollback"),
+            Some(filter) => format!("no member has had the filter \"{filter}\" since, which is normal after a rollback or the removal of a tag"),
             None => "the filters still differed after filterChangeWaitSeconds, or the newer one had no member for a while".to_owned(),
         };
         exam.add(Warning.once(absent.is_none()), "skipped-by-old-filter", Subject::group(name).in_topic(topic), summary)
