@@ -257,7 +257,7 @@ impl Broker {
                 tokio::select! {
                     biased;
                     () = shutdown.hurried() => {}
-                    () = planned_stop::hand_over(&parts, self.dispatch.forwarder()) => {}
+                    () = planned_stop::hand_over(&parts, self.dispatch.forwarder(), &self.listeners) => {}
                 }
             }
             self.registration.stop(TASKS_STOP).await;

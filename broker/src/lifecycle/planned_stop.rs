@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::log::raft::RaftReplica;
 use crate::parts::BrokerParts;
-use crate::request::Forwarder;
+use crate::request::{Forwarder, Listeners};
 
 /// How often a stop checks whether it may continue.
 const LOOK: Duration = Duration::from_millis(50);
@@ -25,14 +25,14 @@ const TRANSFERS_MAX: u32 = 2;
 const ADDRESS_LEAVES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Returns when the broker may stop.
-pub(crate) async fn hand_over(parts: &BrokerParts, forwarder: &Forwarder) {
+pub(crate) async fn hand_over(parts: &BrokerParts, forwarder: &Forwarder, listeners: &Listeners) {
     redirect_remoting_clients(parts, forwarder).await;
-    release_virtual_ip(parts).await;
+    release_virtual_ip(parts, listeners).await;
 }
 
 /// Fails the readiness check, and serves until the group's address has left this machine. A move resets the connections, so it
 /// must not come before the remoting clients have left.
-async fn release_virtual_ip(parts: &BrokerParts) {
+async fn release_virtual_ip(parts: &BrokerParts, listeners: &Listeners) {
     let config = parts.config.get();
     let Ok(ip) = config.raft.group_address.trim().parse().map(|address: SocketAddr| address.ip()) else {
         return;
@@ -40,6 +40,10 @@ async fn release_virtual_ip(parts: &BrokerParts) {
     // A balancer on this machine has an address that never leaves.
     if ip.is_loopback() || ip == parts.identity.address.ip() {
         return;
+    }
+    // After the move no close reaches a client. It would keep its idle connection, and fail a send when its route has the address again.
+    if parts.network.has_ip(ip) {
+        listeners.close_connections_to(ip);
     }
     parts.is_closing.store(true, Ordering::Relaxed);
     let give_up = parts.runtime.now() + ADDRESS_LEAVES_WITHIN.min(config.raft.hand_over_wait.duration());

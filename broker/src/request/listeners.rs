@@ -145,6 +145,12 @@ impl Listeners {
         self.local_addr().port()
     }
 
+    /// Closes the open remoting connections to this address of the machine.
+    pub(crate) fn close_connections_to(&self, ip: IpAddr) {
+        self.main.close_connections_to(ip);
+        self.fast.iter().for_each(|fast| fast.close_connections_to(ip));
+    }
+
     /// Accepts no more requests, and answers those that were read.
     pub(crate) async fn stop(self) {
         self.main.stop().await;

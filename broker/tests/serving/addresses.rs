@@ -202,7 +202,9 @@ async fn a_replica_that_stops_with_the_virtual_ip_reports_unready_after_its_prod
     let stopping = tokio::spawn(trio.replicas[0].take().unwrap().stop());
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(ready().await.code, 0);
-    until_asked("the check fails", async || ready().await.code != 0).await;
+    let idle = client.connection().await;
+    until_asked("the idle connection is closed", async || idle.is_closed()).await;
+    assert_ne!(ready().await.code, 0);
     // keepalived needs this long.
     tokio::time::sleep(Duration::from_secs(4)).await;
     client.send("T", 0, "before the address leaves", "").await;

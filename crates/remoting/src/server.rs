@@ -4,7 +4,7 @@
 //! the requests that were read are answered, then the connections close.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -60,6 +60,7 @@ pub struct Server {
     connections: Arc<AtomicUsize>,
     drain_max: Duration,
     stopping: watch::Sender<bool>,
+    leaving_ip: watch::Sender<Option<IpAddr>>,
     accepting: JoinHandle<()>,
 }
 
@@ -80,6 +81,7 @@ impl Server {
         let connections = Arc::new(AtomicUsize::new(0));
         let drain_max = config.drain_max;
         let (stopping, stop) = watch::channel(false);
+        let leaving_ip = watch::Sender::new(None);
         let open = OpenConnections {
             limits: config.limits,
             handler,
@@ -87,10 +89,11 @@ impl Server {
             count: connections.clone(),
             tasks: JoinSet::new(),
             by_id: BTreeMap::new(),
+            leaving_ip: leaving_ip.subscribe(),
         };
         let accepting =
             tokio::spawn(of_process(supervised("remoting port", open.serve(acceptor, stop, drain_max))));
-        Ok(Self { local_addr, connections, drain_max, stopping, accepting })
+        Ok(Self { local_addr, connections, drain_max, stopping, leaving_ip, accepting })
     }
 
     /// Where it listens.
@@ -101,6 +104,11 @@ impl Server {
     /// Connections that are open.
     pub fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
+    }
+
+    /// Closes the open connections to an address that is about to leave this machine. New connections are still accepted.
+    pub fn close_connections_to(&self, ip: IpAddr) {
+        self.leaving_ip.send_replace(Some(ip));
     }
 
     /// Stops: accepts and reads no more, waits until the requests that were read are answered, closes. Requests that are
@@ -131,6 +139,7 @@ struct OpenConnections {
     tasks: JoinSet<u64>,
     /// In the order in which they came, so that a stop closes them in the same order each time.
     by_id: BTreeMap<u64, Arc<Connection>>,
+    leaving_ip: watch::Receiver<Option<IpAddr>>,
 }
 
 impl OpenConnections {
@@ -140,6 +149,7 @@ impl OpenConnections {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => break,
+                Ok(()) = self.leaving_ip.changed() => self.close_at_leaving_ip(),
                 // Ended connections go first: there are never more of them than were accepted.
                 Some(ended) = self.tasks.join_next() => self.forget(ended.ok()),
                 accepted = acceptor.next_noting(|peer, reason| handler.refused(peer, &reason)) => self.admit(accepted),
@@ -171,6 +181,15 @@ impl OpenConnections {
             None => self.by_id.retain(|_, connection| !connection.is_closed()),
         }
         self.note_count();
+    }
+
+    fn close_at_leaving_ip(&self) {
+        let ip = *self.leaving_ip.borrow();
+        for connection in self.by_id.values() {
+            if Some(connection.local().ip().to_canonical()) == ip {
+                connection.close();
+            }
+        }
     }
 
     fn note_count(&self) {
