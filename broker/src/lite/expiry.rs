@@ -137,7 +137,7 @@ impl LiteService {
             for shard in Shards::<()>::NUMBERS {
                 let Some(moves) = self.stale_sessions(bound, shard) else { continue };
                 if moves.is_empty() {
-                    tokio::task::yield_now().await;
+                    remoting::event_loop_tick::yield_now().await;
                 } else {
                     self.change(bound.change(&Operation::Move(moves))).await?;
                 }

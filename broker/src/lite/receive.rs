@@ -251,7 +251,7 @@ impl LiteService {
                 }
                 Looked::Available => return Ok(Received::Available),
                 Looked::NoRoom => return Err(TABLE_FULL),
-                Looked::More => tokio::task::yield_now().await,
+                Looked::More => remoting::event_loop_tick::yield_now().await,
                 Looked::Nothing => {
                     let left = receive.deadline.saturating_duration_since(self.table().now().at);
                     if left.is_zero() || self.parts.feature.is_closed.load(Ordering::Acquire) {

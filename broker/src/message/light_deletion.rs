@@ -53,7 +53,7 @@ impl<'a> Sweep<'a> {
                 ends.len() > Shards::<()>::NUMBERS.end
             });
             if is_large {
-                tokio::task::yield_now().await;
+                remoting::event_loop_tick::yield_now().await;
             }
         }
         (count > 0).then(|| self.found.drain(..count).collect())

@@ -68,6 +68,13 @@ pub fn after_connection() {
     }
 }
 
+/// Lets the other tasks of a network thread run during a long loop. A thread with a task that has yielded never sleeps, so the
+/// work of its tick would otherwise wait for the end of that loop.
+pub async fn yield_now() {
+    end();
+    tokio::task::yield_now().await;
+}
+
 fn begin() {
     TICK.with_borrow_mut(|tick| tick.is_kept = true);
 }
@@ -125,6 +132,15 @@ mod tests {
         begin();
         assert!(at_end(&early));
         end();
+        assert_eq!(count.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn work_does_not_wait_for_the_end_of_a_loop_that_yields() {
+        let (work, count) = counting();
+        begin();
+        assert!(at_end(&work));
+        yield_now().await;
         assert_eq!(count.load(Ordering::Relaxed), 1);
     }
 
