@@ -4,6 +4,7 @@ import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.*;
 import org.apache.rocketmq.client.consumer.rebalance.*;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.*;
 import org.apache.rocketmq.client.producer.selector.SelectMessageQueueByHash;
 import org.apache.rocketmq.common.message.Message;
@@ -24,7 +25,13 @@ public class RemotingApplication extends Application implements TransactionListe
         producer.setVipChannelEnabled(Boolean.getBoolean("vip"));
         producer.start();
         // The first TLS connection of a JVM can take longer than a send may.
-        producer.fetchPublishMessageQueues(topics[0]);
+        try {
+            producer.fetchPublishMessageQueues(topics[0]);
+        } catch (MQClientException timeout) {
+            // A new JVM would have to load the classes again.
+            timeout.printStackTrace();
+            producer.fetchPublishMessageQueues(topics[0]);
+        }
         return producer::shutdown;
     }
 

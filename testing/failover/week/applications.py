@@ -129,6 +129,8 @@ class Applications:
                 stdin=subprocess.PIPE,
                 stdout=self.traffic.reports,
                 stderr=log,
+                # Linux shares the processors by session, so a JVM that starts would stall the other applications.
+                start_new_session=True,
             )
         need(f"{client} to start", lambda: process.pid in self.traffic.ready or process.poll() is not None)
         return process
