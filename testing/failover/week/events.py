@@ -12,17 +12,20 @@ from random import Random
 from typing import NamedTuple
 
 from handbook.checks import NEW_CERTIFICATE
+from handbook.growth import BROKERS
 from handbook.machines import BRIDGE, MACHINES, Machine, ask_balancer, run
 from handbook.manual import follow, on
 
 from .applications import Applications, User
 from .history import KINDS, Cause, topic_of
-from .installation import SMALL_DISK
+from .installation import INSTALL_BALANCER, SMALL_DISK
 from .site import Site, disk_of, mount_memory
 from .traffic import Traffic
 from .waiting import need, wait
 
 FREEZE_SECONDS = 20
+# Clients get new routes within 30 s, and an idle connection is closed after 120 s.
+IDLE_CLOSED_SECONDS = 160
 # So many messages of each topic get the new tag while old and new consumers run.
 NEW_TAG_MESSAGES = 12
 # The doctor warns for ten minutes of a leader that has handed over because its disk was the first to fill.
@@ -81,8 +84,18 @@ def start(week: Week) -> None:
 
 
 def upgrade(week: Week) -> None:
-    week.site.download(week.package)
-    week.site.operate(follow("operate/upgrade.md", "Upgrade", "Update the generated files"))
+    site = week.site
+    site.download(week.package)
+    restarts = follow("operate/upgrade.md", "Upgrade")
+    if site.has_balancer:
+        site.operate(restarts)
+    else:
+        withdraw, publish = follow("../CHANGELOG.md", "gRPC clients of a virtual IP")
+        site.operate([withdraw])
+        time.sleep(IDLE_CLOSED_SECONDS)
+        site.operate(restarts, {"systemctl": "systemctl restart keepalived\nsystemctl"})
+        site.operate([publish])
+    site.operate(follow("operate/upgrade.md", "Update the generated files"))
 
 
 def freeze(week: Week) -> None:
@@ -153,33 +166,49 @@ def change_filter(week: Week) -> None:
 
 def add_queues(week: Week) -> None:
     for topic in (topic_of(client, kind) for client in week.traffic.clients for kind in KINDS if kind != "ordered"):
-        week.site.operate(follow("operate/brokers.md", "Add queues"), {"16": "3", "orders": topic})
+        week.site.operate(follow(BROKERS, "Add queues"), {"16": "3", "orders": topic})
     week.wait_for_queue("/2")
 
 
 def add_and_drain(week: Week) -> None:
-    # On the full disk the new broker would have nothing to delete but new messages.
-    groups = len(week.site.ports)
-    name, port = f"broker-{'abc'[groups]}", 10911 + 10 * groups
-    for machine in week.site.servers:
-        mount_memory(disk_of(machine) / name, 16384)
-    values = {"--groups 2": f"--groups {groups + 1}", "broker-b": name, "10921": str(port)}
-    *starting, opening = follow("operate/brokers.md", "Add a Raft group on the same machines")
-    week.site.operate(starting, values | {"systemctl": f"{SMALL_DISK}systemctl"})
+    """A machine can have three Raft groups, so the fourth group behind the balancer needs new machines."""
     if week.site.has_balancer:
-        update_balancer(week.site)
-    week.site.operate([opening], values)
+        add_and_drain_on_new_machines(week)
+    else:
+        add_and_drain_on_same_machines(week)
+
+
+def add_and_drain_on_same_machines(week: Week) -> None:
+    # On the full disk the new broker would have nothing to delete but new messages.
+    for machine in week.site.servers:
+        mount_memory(disk_of(machine) / "broker-b", 16384)
+    week.site.operate(follow(BROKERS, "Add a Raft group on the same machines"), {"systemctl": f"{SMALL_DISK}systemctl"})
+    use_new_name(week, "broker-b")
+    week.site.operate(follow(BROKERS, "Remove brokers"))
+
+
+def add_and_drain_on_new_machines(week: Week) -> None:
+    site = week.site
+    site.download(week.package, *site.spares)
+    values = {"broker-b": "broker-d", "10921": "10941", " --virtual-ip <second virtual IP>": "", " keepalived": ""}
+    *starting, opening = follow(BROKERS, "Add a Raft group on new machines")
+    site.operate(starting, values | {"systemctl": f"{SMALL_DISK}systemctl"})
+    # The further steps that `initCluster` prints for a new Raft group behind a balancer.
+    site.shell(site.workstation, "scp -r cluster/load-balancer root@lb:")
+    site.shell(site.balancer, INSTALL_BALANCER)
+    site.operate(follow("deploy/balancer.md", "Reload it"))
+    site.operate([opening], values)
+    use_new_name(week, "broker-d")
+    drain, *_ = follow(BROKERS, "Remove brokers")
+    site.operate([drain], values)
+    for machine in site.spares:
+        site.shell(machine, "systemctl stop mqbroker")
+
+
+def use_new_name(week: Week, name: str) -> None:
     week.names_added.append(time.monotonic())
     week.applications.resume_transaction_checks()
     week.wait_for_queue(f"{name}/")
-    week.site.operate(follow("operate/brokers.md", "Remove brokers"), values)
-
-
-def update_balancer(site: Site) -> None:
-    """The further steps that `initCluster` prints for a new Raft group behind a balancer."""
-    site.shell(site.workstation, "scp -r cluster/load-balancer root@lb:")
-    site.shell(site.balancer, "~/load-balancer/install")
-    site.operate(follow("deploy/balancer.md", "Reload it"))
 
 
 def add_space(week: Week) -> None:

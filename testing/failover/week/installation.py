@@ -12,13 +12,15 @@ from .site import Site, disk_of
 from .waiting import need
 
 TYPES = dict(zip(KINDS, ("NORMAL", "FIFO", "DELAY", "TRANSACTION"), strict=True))
-# The only settings that differ from the generated ones. The files are in proportion to the disks. No message expires
-# within the run, so only early deletion keeps retention at work.
+# The only broker settings that differ from the generated ones. The files are in proportion to the disks. No message
+# expires within the run, so only early deletion keeps retention at work.
 SMALL_DISK = step_of(
     "a small disk",
     "each machine, set in /etc/trireme/broker-*.conf",
     "mappedFileSizeCommitLog=6291456\nmappedFileSizeConsumeQueue=60000\ncleanFileForciblyEnable=true\n",
 ).commands
+# The event `failed-checks` changes HAProxy's checks through its socket, which the generated file does not allow.
+INSTALL_BALANCER = "sed -i '/stats socket/s/$/ level admin/' ~/load-balancer/haproxy.cfg\n~/load-balancer/install"
 # A gRPC consumer would otherwise block an ordered queue for 10 s after each failure, which hides shorter pauses.
 RETRIES = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000]}}'
 # Just above diskSpaceCleanForciblyRatio.
@@ -48,7 +50,7 @@ def start_cluster(site: Site, allows_plain_clients: bool) -> None:
     site.operate(follow(INSTALL, "Install the package"))
     files = follow(OPTIONS, "Use a load balancer") if site.has_balancer else follow(INSTALL, "Write the files")
     plain = {"--out": "--allow-plain-clients --out"} if allows_plain_clients else {}
-    site.operate(files, plain | {"--groups 3": f"--groups {len(site.ports)}", " --data-dir /data/mq": ""})
+    site.operate(files, plain | {" --data-dir /data/mq": "", "~/load-balancer/install": INSTALL_BALANCER})
     services = {" keepalived": ""} if site.has_balancer else {}
     site.operate(follow(INSTALL, "Start the servers"), services | {"systemctl": f"{SMALL_DISK}systemctl"})
     site.operate(follow(INSTALL, "Check the cluster"))

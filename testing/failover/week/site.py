@@ -31,8 +31,8 @@ class Site:
     def __init__(self, home: Path, has_balancer: bool) -> None:
         self.home, self.has_balancer = home, has_balancer
         self.address = "lb" if has_balancer else VIRTUAL_IP
-        # Those of the installed Raft groups. The week adds one, and a machine can have three.
-        self.ports = (10911, 10921) if has_balancer else (10911,)
+        # Those of the installed Raft groups.
+        self.ports = (10911, 10921, 10931) if has_balancer else (10911,)
         # What this site has in place of the manual's examples.
         self.values = {"Topic:orders,Group:billing": "'Topic:orders*,Group:billing*'"}
         mount_memory(Path("/run/netns"), 1)
@@ -40,11 +40,12 @@ class Site:
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", BRIDGE, "address", "02:00:00:00:00:01", "up", "type", "bridge")
         run("ip", "address", "add", f"{SUBNET}.100/24", "dev", BRIDGE)
-        names = ("mq0", "mq1", "mq2", "lb", "workstation")
-        self.machines = [Machine(home / "machines", MACHINES.index(name)) for name in names]
-        *self.servers, self.balancer, self.workstation = self.machines
+        self.machines = [Machine(home / "machines", number) for number in range(len(MACHINES))]
+        *hosts_of_brokers, self.balancer, self.workstation = self.machines
+        self.servers = hosts_of_brokers[:3]
+        self.spares = hosts_of_brokers[3:]
         connect(self.machines)
-        for machine in self.servers:
+        for machine in hosts_of_brokers:
             (home / machine.name).mkdir()
             run("mount", "--bind", home / machine.name, machine.root / "var/log")
             mount_memory(disk_of(machine), DISK_MIB)
@@ -95,6 +96,6 @@ class Site:
         return tuple(sorted(rules))
 
     def check_units(self) -> None:
-        for machine in self.servers:
+        for machine in self.servers + self.spares:
             if (failed := machine.root / "var/log/failed-units").exists():
                 raise Stuck(f"on {machine.name}, {failed.read_text()}")
