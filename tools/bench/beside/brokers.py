@@ -1,13 +1,16 @@
 """Brokers of RocketMQ and of Trireme: both read the same configuration files and serve the same requests."""
 
+import base64
+import hmac
 import json
 import socket
+import ssl
 import struct
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 from beside.processes import Server
 
@@ -51,11 +54,26 @@ def frame(code: int, fields: Keys, body: bytes = b"", flag: int = 0) -> bytes:
     return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
 
 
+class User(NamedTuple):
+    name: str
+    password: str
+
+    def signed(self, fields: Keys, body: bytes) -> Keys:
+        """Source: RocketMQ `AclClientRPCHook`."""
+        texts = {key: value if isinstance(value, str) else json.dumps(value) for key, value in fields.items()}
+        texts["AccessKey"] = self.name
+        content = "".join(texts[key] for key in sorted(texts)).encode() + body
+        return texts | {"Signature": base64.b64encode(hmac.digest(self.password.encode(), content, "sha1")).decode()}
+
+
 class Connection:
     """One request at a time."""
 
-    def __init__(self, port: int, timeout: float = 60, address: str = "127.0.0.1") -> None:
-        self.socket = socket.create_connection((address, port), timeout)
+    def __init__(self, port: int, timeout: float = 60, address: str = "127.0.0.1", tls: ssl.SSLContext | None = None,
+                 user: User | None = None) -> None:
+        plain = socket.create_connection((address, port), timeout)
+        self.socket = tls.wrap_socket(plain, server_hostname=address) if tls else plain
+        self.user = user
         self.responses = self.socket.makefile("rb")
 
     def __enter__(self) -> Self:
@@ -67,7 +85,7 @@ class Connection:
 
     def ask(self, code: int, fields: Keys, body: bytes = b"") -> tuple[dict[str, Any], bytes]:
         """The header and the body of the response."""
-        self.socket.sendall(frame(code, fields, body))
+        self.socket.sendall(frame(code, self.user.signed(fields, body) if self.user else fields, body))
         if len(lengths := self.responses.read(8)) < 8:
             raise ConnectionError(f"the server closed the connection instead of responding to request {code}")
         length, header_length = struct.unpack(">II", lengths)

@@ -1,10 +1,11 @@
 """The cluster that `mqadmin initCluster` writes, on three addresses of the run's own network."""
 
 import re
+import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
-from beside.brokers import Keys, until
+from beside.brokers import Connection, Keys, User, until
 from beside.cluster import Cluster, Outcome
 from beside.processes import Server, output_of
 
@@ -32,6 +33,8 @@ class Generated:
                   "--out", self.files)
         if not variant.has_tls:
             (self.files / "admin/conf/mqadmin.properties").unlink()
+        [password] = re.findall(r'secretKey: "(.*)"', (self.files / "admin/conf/tools.yml").read_text())
+        self.user = User("admin", password) if variant.has_users else None
         for number, host in enumerate(HOSTS):
             output_of("ip", "address", "replace", f"{host}/32", "dev", "lo")
             self.start_machine(number, host)
@@ -55,16 +58,22 @@ class Generated:
             "authorizationEnabled": has_users, "raftGroupAddress": f"{self.variant.entry}:{PORT}",
             "diskSpaceWarningLevelRatio": 98}))
 
+    def admin(self, *command: object) -> str:
+        """Runs a command of mqadmin on the preferred leader."""
+        return output_of("env", f"ROCKETMQ_HOME={self.files}/admin", self.cluster.run.programs / "mqadmin",
+                         *command, "-b", f"{HOSTS[0]}:{PORT}")
+
     def is_ready(self) -> bool:
-        status = output_of("env", f"ROCKETMQ_HOME={self.files}/admin", self.cluster.run.programs / "mqadmin",
-                           "raftStatus", "-b", f"{HOSTS[0]}:{PORT}")
-        return "LEADER, serves" in status
+        return "LEADER, serves" in self.admin("raftStatus")
+
+    def connect(self) -> Connection:
+        tls = ssl.create_default_context(cafile=self.files / "admin/conf/ca.pem") if self.variant.has_tls else None
+        return Connection(PORT, address=self.variant.entry, tls=tls, user=self.user)
 
     def load(self, *shape: object, rate: int = 0) -> Outcome:
         target = [f"--broker={self.variant.entry}:{PORT}", *["--tls"] * self.variant.has_tls]
-        if self.variant.has_users:
-            [password] = re.findall(r'secretKey: "(.*)"', (self.files / "admin/conf/tools.yml").read_text())
-            target += ["--access-key=admin", f"--secret-key={password}"]
+        if self.user:
+            target += [f"--access-key={self.user.name}", f"--secret-key={self.user.password}"]
         outcome = self.cluster.load(*target, *shape, rate=rate, warmup=2)
         if not self.is_ready():
             raise RuntimeError("the leader changed during the measurement")

@@ -1,13 +1,15 @@
 """The recommended cluster, three synced replicas with TLS and users, beside the same files without them."""
 
+import time
 from collections.abc import Iterator
 from functools import partial
 from statistics import median
 
+from beside.brokers import until
 from beside.cases.peers import latency
 from beside.cluster import Outcome, cluster_in, middle
 from beside.generated import HOSTS, Generated, Variant
-from beside.run import Case, Cell, Run, row
+from beside.run import Case, Cell, Run, beside, row
 
 VARIANTS = {
     "TLS and users": Variant(),
@@ -18,6 +20,8 @@ VARIANTS = {
 # At the peak, the generator's own signatures and encryption take processors from the brokers. A fixed rate shows the
 # brokers' cost without that effect.
 RATE = 5_000
+# In each round.
+KILLS = 7
 
 
 def loads(run: Run, variant: Variant) -> dict[str, Outcome]:
@@ -40,4 +44,39 @@ def measure(run: Run) -> Iterator[Cell]:
                 yield Cell(table, name, "end to end: p50 / p99, ms", latency(outcome))
 
 
-CASES = [Case("secured", 240, measure)]
+def failover_ms(run: Run, variant: Variant) -> float:
+    """The median time from the leader's kill to the next acknowledgement, for a producer that sends to a follower."""
+    with cluster_in(run) as cluster:
+        generated = Generated(cluster, variant)
+        generated.admin("updateTopic", "-t", "BENCH")
+        leader = cluster.servers[0]
+        pauses = []
+
+        def leads_again() -> bool:
+            generated.admin("waitForReplica")
+            generated.admin("transferLeader", "-i", "n0")
+            return generated.is_ready()
+
+        with generated.connect() as connection:
+            send = partial(connection.send, "BENCH", 0, b"x" * 1024)
+            for _ in range(run.size(KILLS)):
+                for _ in range(300):
+                    send()
+                begin = time.monotonic()
+                leader.process.kill()
+                until("an acknowledgement", send, cluster.servers, 0)
+                pauses.append(1e3 * (time.monotonic() - begin))
+                leader.kill()
+                leader.start()
+                until("the preferred leader", leads_again, cluster.servers, 0.2)
+        return median(pauses)
+
+
+def failover(run: Run) -> Iterator[Cell]:
+    variants = Variant(entry=HOSTS[1]), Variant(has_tls=False, has_users=False, entry=HOSTS[1])
+    secured, plain = run.in_turn(*(partial(failover_ms, run, one) for one in variants))
+    return beside("The recommended cluster: from the leader's kill to an acknowledgement, ms", "TLS and users",
+                  secured, "open", plain)
+
+
+CASES = [Case("secured/cost", 240, measure), Case("secured/failover", 90, failover)]
