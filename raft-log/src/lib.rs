@@ -28,6 +28,7 @@ mod legacy_format;
 mod member_changes;
 mod membership;
 mod net;
+mod proposals;
 mod questions;
 mod raft_log;
 mod rejoining;

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ::net::Listener;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use disk::{Disk, Segments};
 use futures_util::future::BoxFuture;
 use raft_rules::{Bootstrap, Witness};
@@ -33,8 +33,6 @@ use crate::net::kept_connections::KeptConnections;
 use crate::repair::running::OnlineRepair;
 use crate::start::{self, Parts, RecoveredLog, Started};
 use crate::status::{Outcast, Role, Status};
-use crate::storage::batch::{Proposal, Ticket};
-use crate::storage::entry_header::EntryKind;
 use crate::storage::members::Member;
 use crate::storage::stamper::Stamper;
 
@@ -49,7 +47,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 pub struct RaftLog {
     pub(crate) replica: Arc<Replica>,
-    batcher: Arc<Batcher>,
+    pub(crate) batcher: Arc<Batcher>,
     pub(crate) changes: GroupChanges,
     pub(crate) caller: Caller,
     pub(crate) kept_connections: Arc<KeptConnections>,
@@ -103,43 +101,6 @@ impl RaftLog {
                 lease,
             })
         })
-    }
-
-    /// Proposes records. They share an entry with other waiting proposals. The ticket gets every outcome, a refusal included.
-    pub fn propose(&self, proposal: Proposal) {
-        self.queue(proposal);
-        self.submit_queued();
-    }
-
-    /// Proposes records without waking the log's thread, for a caller that has more of them. It must then call
-    /// [`submit_queued`](Self::submit_queued).
-    pub fn queue(&self, proposal: Proposal) {
-        self.batcher.propose(EntryKind::Records, proposal);
-    }
-
-    /// Wakes the log's thread if the queued proposals are worth an entry.
-    pub fn submit_queued(&self) {
-        self.batcher.submit_queued();
-    }
-
-    /// Proposes records that retention waits for. A disk without space for the next segment takes them while they fit.
-    pub fn propose_to_free_space(&self, proposal: Proposal) {
-        self.batcher.propose_to_free_space(proposal);
-        self.submit_queued();
-    }
-
-    /// Proposes one system command, an entry of its own.
-    pub fn propose_system(&self, command: &[u8], ticket: Box<dyn Ticket>) {
-        let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };
-        self.batcher.propose(EntryKind::System, proposal);
-        self.submit_queued();
-    }
-
-    /// The same for a command that is valid only in this term.
-    pub fn propose_system_in(&self, term: u64, command: &[u8], ticket: Box<dyn Ticket>) {
-        let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };
-        self.batcher.propose_in(term, EntryKind::System, proposal);
-        self.submit_queued();
     }
 
     /// Follows the state of the log.

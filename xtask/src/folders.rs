@@ -110,6 +110,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "host",
             "start",
             "raft_log",
+            "proposals",
             "retention",
             "questions",
             "member_changes",

@@ -1,0 +1,46 @@
+//! How the log's owner proposes records and system commands.
+
+use bytes::BytesMut;
+
+use crate::raft_log::RaftLog;
+use crate::storage::batch::{Proposal, Ticket};
+use crate::storage::entry_header::EntryKind;
+
+impl RaftLog {
+    /// Proposes records. They share an entry with other waiting proposals. The ticket gets every outcome, a refusal included.
+    pub fn propose(&self, proposal: Proposal) {
+        self.queue(proposal);
+        self.submit_queued();
+    }
+
+    /// Proposes records without waking the log's thread, for a caller that has more of them. It must then call
+    /// [`submit_queued`](Self::submit_queued).
+    pub fn queue(&self, proposal: Proposal) {
+        self.batcher.propose(EntryKind::Records, proposal);
+    }
+
+    /// Wakes the log's thread if the queued proposals are worth an entry.
+    pub fn submit_queued(&self) {
+        self.batcher.submit_queued();
+    }
+
+    /// Proposes records that retention waits for. A disk without space for the next segment takes them while they fit.
+    pub fn propose_to_free_space(&self, proposal: Proposal) {
+        self.batcher.propose_to_free_space(proposal);
+        self.submit_queued();
+    }
+
+    /// Proposes one system command, an entry of its own.
+    pub fn propose_system(&self, command: &[u8], ticket: Box<dyn Ticket>) {
+        let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };
+        self.batcher.propose(EntryKind::System, proposal);
+        self.submit_queued();
+    }
+
+    /// The same for a command that is valid only in this term.
+    pub fn propose_system_in(&self, term: u64, command: &[u8], ticket: Box<dyn Ticket>) {
+        let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };
+        self.batcher.propose_in(term, EntryKind::System, proposal);
+        self.submit_queued();
+    }
+}
