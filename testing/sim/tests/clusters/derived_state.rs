@@ -395,6 +395,6 @@ fn a_commit_that_begins_a_segment_ends_its_transaction_without_the_segment_befor
         rig.start(rig.victim).await;
         let broker = rig.cluster.machine(rig.victim).broker().expect("it runs");
         assert_eq!(broker.transaction_table.open(), 0);
-        assert_eq!(broker.integrity().expect("a replica").rebuilds, 0);
+        assert_eq!(broker.integrity().expect("a replica").divergences, 0);
     });
 }
