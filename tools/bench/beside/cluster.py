@@ -7,7 +7,7 @@ import re
 import socket
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -228,20 +228,25 @@ class Cluster:
         rate, per_cpu, p99 = (number_in(text, unit) for unit in (r"(\d+) msg/s", r"(\d+) msg/CPU-s", r"p99 +(\d+)"))
         return Outcome(rate, per_cpu, client.limit(begin, seconds), {"p99": p99 / 1e3}, {})
 
-    def program(self, command: Sequence[object], rate: int) -> Outcome:
-        """A peer's load program, which prints "measuring" after its warm-up, and its figures as JSON at the end."""
-        with client_of(command, self.servers) as client:
+    @contextmanager
+    def program(self, command: Sequence[object], rate: int) -> Iterator[Callable[[], Outcome]]:
+        """Runs a peer's load program, which prints "measuring" before each measurement, and JSON after it."""
+
+        def next_outcome() -> Outcome:
             assert client.process.stdout
             line = client.process.stdout.readline()
             begin, before = time.time(), cpu_seconds(self.servers)
             if line != "measuring\n" or not (figures := client.process.stdout.readline()):
                 raise RuntimeError(f"{command[0]} ended before it had measured")
             seconds, used = time.time() - begin, cpu_seconds(self.servers) - before
-        results = json.loads(figures)
-        if results["failed"]:
-            raise Refused(f"{results['failed']} sends failed")
-        results |= {"seconds": seconds, "processes": [{"cpu_seconds": used}]}
-        return Outcome.of(results, client.limit(begin, seconds), rate)
+            results = json.loads(figures)
+            if results["failed"]:
+                raise Refused(f"{results['failed']} sends failed")
+            results |= {"seconds": seconds, "processes": [{"cpu_seconds": used}]}
+            return Outcome.of(results, client.limit(begin, seconds), rate)
+
+        with client_of(command, self.servers) as client:
+            yield next_outcome
 
     def prepare_grpc(self) -> None:
         """RocketMQ's proxy opens its port, and learns of a topic, some seconds after its broker."""

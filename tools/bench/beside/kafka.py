@@ -6,9 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from beside.brokers import ROOT
-from beside.cluster import Cluster, Outcome
+from beside.cluster import Cluster
 from beside.processes import Server, output_of
-from beside.system import Load, Mode
+from beside.system import Load, Loading, Mode
 
 VERSION = "4.4.0"
 HERE = Path(__file__).resolve().parent / "kafka"
@@ -19,7 +19,7 @@ JAVA = ["java", "-Xms2g", "-Xmx2g", "-XX:MetaspaceSize=96m", "-XX:+UseG1GC", "-X
         "-XX:InitiatingHeapOccupancyPercent=35", "-XX:G1HeapRegionSize=16M", "-XX:MinMetaspaceFreeRatio=50",
         "-XX:MaxMetaspaceFreeRatio=80", "-XX:+ExplicitGCInvokesConcurrent",
         "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", *CLASSES]
-# Each load has a new JVM.
+# Each kind of load has a new JVM as its client.
 CLIENT_WARMUP = 15
 
 
@@ -57,7 +57,7 @@ class Kafka:
             output_of(*JAVA, "kafka.tools.StorageTool", "format", f"--cluster-id={identity}", "-c", file)
             cluster.add(Server([*JAVA, "kafka.Kafka", file], directory))
 
-    def load(self, cluster: Cluster, load: Load) -> Outcome:
+    def loading(self, cluster: Cluster, load: Load) -> Loading:
         load = replace(load, warmup=cluster.run.warmup(max(load.warmup, CLIENT_WARMUP)))
         addresses = ",".join(f"127.0.0.1:{9092 + number}" for number in range(len(cluster.servers)))
         client = ["java", "-Xms1g", "-Xmx1g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=off", *CLASSES, "Load"]

@@ -4,9 +4,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from beside.brokers import ROOT
-from beside.cluster import Cluster, Host, Outcome
+from beside.cluster import Cluster, Host
 from beside.processes import Server, output_of
-from beside.system import Load, Mode
+from beside.system import Load, Loading, Mode
 
 HERE = Path(__file__).resolve().parent / "nats"
 BINARIES = ROOT / "target/peers"
@@ -39,7 +39,7 @@ class Nats:
             file.write_text("\n".join(lines) + "\n")
             cluster.add(Server([*host.enter, BINARIES / "nats-server", "-c", file], directory))
 
-    def load(self, cluster: Cluster, load: Load) -> Outcome:
+    def loading(self, cluster: Cluster, load: Load) -> Loading:
         load = replace(load, warmup=cluster.run.warmup(load.warmup))
         addresses = urls(cluster.hosts[:len(cluster.servers)], 4222)
         return cluster.program([BINARIES / "nats", addresses, len(cluster.servers), *load.words()], load.rate)

@@ -1,11 +1,13 @@
 """Trireme and RocketMQ, under the load of `mqbench`: a single master, or three replicas that elect one."""
 
 import json
+from contextlib import nullcontext
+from functools import partial
 
 from beside.brokers import ROOT, Keys
 from beside.cluster import GRPC, PROXY, SYNCED, Cluster, Outcome, group, master
 from beside.processes import output_of
-from beside.system import Load, Mode
+from beside.system import Load, Loading, Mode
 
 VERSION = "5.5.0"
 BATCH = 32
@@ -39,6 +41,9 @@ class Trireme:
     def start(self, cluster: Cluster, mode: Mode) -> None:
         layout = group(cluster.hosts) if mode.servers > 1 else master()
         self.start_with(cluster, layout, SYNCED if mode.is_synced else {})
+
+    def loading(self, cluster: Cluster, load: Load) -> Loading:
+        return nullcontext(partial(self.load, cluster, load))
 
     def load(self, cluster: Cluster, load: Load) -> Outcome:
         batch = BATCH if load.is_batched else 1

@@ -3,10 +3,12 @@
 import shutil
 from collections import Counter
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from statistics import mean
 
-from beside.cluster import Cluster, Outcome
+from beside.cluster import Outcome
 from beside.processes import threads_files
+from beside.run import Run
 
 # Each load lasts so long after its warm-up.
 SECONDS = 15
@@ -25,28 +27,30 @@ def is_steady(rates: Sequence[float]) -> bool:
     return len(last) == 4 and mean(last[2:]) <= RISE_MAX * mean(last[:2]) and max(last) <= SPREAD_MAX * min(last)
 
 
-def compiler_nanoseconds(cluster: Cluster) -> Counter[str]:
-    """The CPU time so far of each of the servers' JIT compiler threads."""
+def compiler_nanoseconds() -> Counter[str]:
+    """The CPU time so far of each JIT compiler thread in the servers and the load program."""
     used: Counter[str] = Counter()
-    for server in cluster.servers:
-        names, times = (threads_files(server.process.pid, file) for file in ("comm", "schedstat"))
+    for pid in Path("/proc/thread-self/children").read_text().split():
+        names, times = (threads_files(int(pid), file) for file in ("comm", "schedstat"))
         used.update({one: int(times[one].split()[0]) for one in times if "CompilerThre" in names.get(one, "")})
     return used
 
 
-def when_steady(cluster: Cluster, load: Callable[[int], Outcome]) -> Outcome | None:
-    """Repeats a load, which gets its seconds. Returns the last outcome, or None if the rate does not become steady."""
-    run = cluster.run
+def jvm_seconds(run: Run) -> int:
+    return run.seconds if run.is_smoke else max(SECONDS, run.seconds)
+
+
+def when_steady(run: Run, load: Callable[[], Outcome]) -> Outcome | None:
+    """Repeats a load of `jvm_seconds`. Returns the last outcome, or None if the rate does not become steady."""
     if run.is_smoke:
-        return load(run.seconds)
-    seconds = max(SECONDS, run.seconds)
+        return load()
     rates = []
     for _ in range(LOADS_MAX):
         if shutil.disk_usage(run.disk).free < FREE_BYTES_MIN:
             raise RuntimeError(f"the warm-up has nearly filled {run.disk}. Name a larger disk with --out.")
-        before = compiler_nanoseconds(cluster)
-        outcome = load(seconds)
-        compiling = (compiler_nanoseconds(cluster) - before).total() / 1e9 / seconds
+        before = compiler_nanoseconds()
+        outcome = load()
+        compiling = (compiler_nanoseconds() - before).total() / 1e9 / jvm_seconds(run)
         rates.append(outcome.rate)
         print(f"warming up: {outcome.rate:,.0f} msg/s, compilers use {compiling:.0%} of a core", flush=True)
         if is_steady(rates) and compiling <= COMPILING_MAX:

@@ -1,9 +1,14 @@
 """What Trireme and each of its peers provide for the comparison."""
 
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol
 
 from beside.cluster import Cluster, Outcome
+
+# Gives a function that measures a load. For a system on a JVM, the function can be called until the rate is steady.
+Loading = AbstractContextManager[Callable[[], Outcome]]
 
 
 @dataclass(frozen=True)
@@ -46,4 +51,4 @@ class System(Protocol):
 
     def start(self, cluster: Cluster, mode: Mode) -> None: ...
 
-    def load(self, cluster: Cluster, load: Load) -> Outcome: ...
+    def loading(self, cluster: Cluster, load: Load) -> Loading: ...

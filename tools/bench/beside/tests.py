@@ -85,8 +85,8 @@ class Rounds(unittest.TestCase):
     def test_a_jvm_is_loaded_until_its_rate_has_stopped_rising(self) -> None:
         def result(*rates: float) -> float | None:
             outcomes = (Outcome(rate, 0, "", {}, {}) for rate in rates)
-            with patch("builtins.print"), cluster_in(Run(Path(), Path(tempfile.gettempdir()))) as cluster:
-                outcome = steady.when_steady(cluster, lambda _: next(outcomes))
+            with patch("builtins.print"):
+                outcome = steady.when_steady(Run(Path(), Path(tempfile.gettempdir())), lambda: next(outcomes))
             return outcome.rate if outcome else None
 
         self.assertEqual(result(10, 11, 40, 80, 98, 101, 99, 102, 500), 102)
@@ -123,5 +123,14 @@ class Processes(unittest.TestCase):
 
     def test_a_load_that_ends_early_is_an_error(self) -> None:
         with (cluster_in(Run(Path(), Path(tempfile.gettempdir()))) as cluster,
-              self.assertRaisesRegex(RuntimeError, "true ended before it had measured")):
-            cluster.program(["true"], 0)
+              self.assertRaisesRegex(RuntimeError, "true ended before it had measured"),
+              cluster.program(["true"], 0) as measure):
+            measure()
+
+    def test_one_load_program_measures_several_times_and_its_compilers_count(self) -> None:
+        figures = '{"acknowledged_per_second": %s, "failed": 0, "send": null, "end_to_end": null}'
+        script = f"printf 'C2 CompilerThre' >/proc/$$/comm; printf 'measuring\\n{figures}\\n' 10 20; kill -STOP $$"
+        with (cluster_in(Run(Path(), Path(tempfile.gettempdir()))) as cluster,
+              cluster.program(["sh", "-c", script], 0) as measure):
+            self.assertEqual([measure().rate, measure().rate], [10, 20])
+            self.assertEqual(len(steady.compiler_nanoseconds()), 1)

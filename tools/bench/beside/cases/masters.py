@@ -9,7 +9,7 @@ from beside.cluster import SYNCED, Outcome, cluster_in, cluster_of, group, maste
 from beside.results import UNSTEADY
 from beside.rocketmq import RocketMQ, Trireme
 from beside.run import Case, Cell, Run, row
-from beside.steady import when_steady
+from beside.steady import jvm_seconds, when_steady
 
 ROCKETMQ = "Beside RocketMQ: msg/CPU-s"
 MODES = "Replication modes: the peak, and 5,000 msg/s from producer to consumer"
@@ -49,7 +49,7 @@ def outcomes(run: Run, system: Trireme, loads: dict[str, list[str]]) -> list[Out
                 cluster.line(*sends, seconds=2 * seconds)
             return cluster.line(*load, warmup=15 if load is sends and not system.is_jvm else 1, seconds=seconds)
 
-        return [when_steady(cluster, partial(once, load)) if system.is_jvm else once(load, run.seconds)
+        return [when_steady(run, partial(once, load, jvm_seconds(run))) if system.is_jvm else once(load, run.seconds)
                 for load in loads.values()]
 
 

@@ -11,7 +11,7 @@ from beside.nats import Nats
 from beside.results import MODES, PEAK, UNSTEADY, number
 from beside.rocketmq import RocketMQ, Trireme
 from beside.run import Case, Cell, Run, Value
-from beside.steady import when_steady
+from beside.steady import jvm_seconds, when_steady
 from beside.system import Load, Mode, System
 
 BELOW = "Below the peak: 10,000 msg/s offered"
@@ -29,11 +29,11 @@ FIGURES: dict[str, Callable[[Outcome], float | str]] = {
 
 def attempt(system: System, cluster: Cluster, load: Load) -> Outcome | str:
     """Returns the reason if a peer has no outcome."""
+    if system.is_jvm:
+        load = replace(load, seconds=jvm_seconds(cluster.run))
     try:
-        if system.is_jvm and not load.rate:
-            outcome = when_steady(cluster, lambda seconds: system.load(cluster, replace(load, seconds=seconds)))
-            return outcome or UNSTEADY
-        return system.load(cluster, load)
+        with system.loading(cluster, load) as once:
+            return (when_steady(cluster.run, once) or UNSTEADY) if system.is_jvm else once()
     except Refused as error:
         if system.name == Trireme.name:
             raise
@@ -71,7 +71,7 @@ def measure(system: System, title: str, mode: Mode, run: Run) -> Iterator[Cell]:
         if mode.servers > 1:
             yield from cells(BELOW, later(Load(2, run.seconds, rate=10_000)))
             for rate in RATES:
-                outcome = later(paced(run, 15 if system.is_jvm and rate == RATES[0] else 2, rate))
+                outcome = later(paced(run, 2, rate))
                 yield Cell(END_TO_END, f"{title}: {rate:,} msg/s", system.name, latency(outcome))
 
 

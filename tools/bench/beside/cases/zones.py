@@ -37,7 +37,8 @@ def round_of_senders(system: System, run: Run) -> dict[tuple[int, int], Outcome]
         system.start(cluster, Mode(3, is_synced=True))
         for round_trip_ms, count in itertools.product((2, 10), (1, 8, 64, 256)):
             zones.set_network(round_trip_ms)
-            found[round_trip_ms, count] = system.load(cluster, Load(1, run.seconds, senders=count))
+            with system.loading(cluster, Load(1, run.seconds, senders=count)) as measure:
+                found[round_trip_ms, count] = measure()
         return found
 
 

@@ -22,8 +22,8 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  * Sends messages with Kafka's own client, and keeps a fixed number of them in flight.
  *
  * <p>{@code Load SERVERS REPLICAS PRODUCERS IN_FLIGHT BODY_BYTES KIND WARMUP_SECONDS SECONDS RATE}, where KIND is {@code alone},
- * {@code batches} or {@code consumed}, and RATE is the messages a second of one producer, or 0. Prints {@code measuring} when the warm-up is
- * over, and the figures at the end.
+ * {@code batches} or {@code consumed}, and RATE is the messages a second of one producer, or 0. After the warm-up it measures again and
+ * again until it is killed, so that its own JVM becomes warm too. Prints {@code measuring} before each measurement, and the results after it.
  */
 public final class Load {
     private static final int PARTITIONS = 8;
@@ -84,16 +84,23 @@ public final class Load {
         Thread.sleep(warmupMs * 4 / 5);
         isWarm = true;
         Thread.sleep(warmupMs / 5);
+        while (true) {
+            measure(1000 * Long.parseLong(words[7]));
+        }
+    }
+
+    private static void measure(long durationMs) throws InterruptedException {
+        SENT.clear();
+        RECEIVED.clear();
         isMeasuring = true;
         long begin = System.nanoTime();
         System.out.println("measuring");
-        Thread.sleep(1000 * Long.parseLong(words[7]));
+        Thread.sleep(durationMs);
         isMeasuring = false;
         double seconds = (System.nanoTime() - begin) / 1e9;
         long perSecond = Math.round(SENT.count() / seconds);
         System.out.println("{\"acknowledged_per_second\": " + perSecond + ", \"failed\": " + FAILED + ", \"send\": " + SENT
             + ", \"end_to_end\": " + RECEIVED + "}");
-        Runtime.getRuntime().halt(0);
     }
 
     private static void start(Runnable work) {
@@ -149,6 +156,10 @@ public final class Load {
             if (isMeasuring) {
                 steps.incrementAndGet((int) Math.min((System.nanoTime() - due) / 1000 / STEP_US, steps.length() - 1));
             }
+        }
+
+        void clear() {
+            IntStream.range(0, steps.length()).forEach(step -> steps.setPlain(step, 0));
         }
 
         long count() {
