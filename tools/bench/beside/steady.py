@@ -47,7 +47,8 @@ def when_steady(run: Run, load: Callable[[], Outcome]) -> Outcome | None:
     rates = []
     for _ in range(LOADS_MAX):
         if shutil.disk_usage(run.disk).free < FREE_BYTES_MIN:
-            raise RuntimeError(f"the warm-up has nearly filled {run.disk}. Name a larger disk with --out.")
+            print(f"the warm-up ends, because {run.disk} is nearly full. Name a larger disk with --out.", flush=True)
+            break
         before = compiler_nanoseconds()
         outcome = load()
         compiling = (compiler_nanoseconds() - before).total() / 1e9 / jvm_seconds(run)

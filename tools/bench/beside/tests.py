@@ -92,6 +92,8 @@ class Rounds(unittest.TestCase):
         self.assertEqual(result(10, 11, 40, 80, 98, 101, 99, 102, 500), 102)
         self.assertIsNone(result(*(1.04**number for number in range(steady.LOADS_MAX))))
         self.assertIsNone(result(*[100, 50] * steady.LOADS_MAX))
+        with patch.object(steady, "FREE_BYTES_MIN", 10**30):
+            self.assertIsNone(result(*[100] * steady.LOADS_MAX))
         compiling = (Counter({"1": number * 10**10}) for number in range(100))
         with patch.object(steady, "compiler_nanoseconds", side_effect=compiling):
             self.assertIsNone(result(*[100] * steady.LOADS_MAX))
