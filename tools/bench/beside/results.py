@@ -115,7 +115,8 @@ def page(results: Sequence[Result], missing: Sequence[str], conditions: str) -> 
         lines += [f"Not measured: {', '.join(missing)}.", ""]
     text = tables(medians(results))
     if UNSTEADY in text:
-        lines += [f'"{UNSTEADY}" replaces the result of a JVM whose rate still rose or varied, or that still compiled.', ""]
+        lines += [f'"{UNSTEADY}" replaces the result of a JVM whose rate still rose or varied, or that still compiled.',
+                  "It also stands where a nearly full disk ended the warm-up.", ""]
     return "\n".join([*lines, text])
 
 
