@@ -74,7 +74,7 @@ jobs:
           path: target/packages
       - name: Install podman
         run: sudo apt-get update -q && sudo apt-get install -qy podman
-      - run: deploy/try-release --podman target/packages
+      - run: testing/trials/try-release --podman target/packages
 
   # Only a maintainer sees a draft, and publishes it.
   draft:

@@ -1,1 +1,1 @@
-"""The parts of deploy/try-chart."""
+"""The parts of testing/trials/try-chart."""

@@ -49,7 +49,7 @@ def build_applications() -> None:
 
 
 def load_clients(loader: str) -> None:
-    """An image with Java, the applications of testing/failover, mqadmin and a few tools."""
+    """An image with Java, the applications of testing/trials, mqadmin and a few tools."""
     root = Path("clients/root").resolve()
     modules = "java.se,jdk.crypto.ec,jdk.management,jdk.unsupported"
     run(f"jlink --add-modules {modules} --output {root}/usr; install -d -m 1777 {root}/tmp")

@@ -1,6 +1,6 @@
 """Java's remoting and gRPC clients, which send and consume in a pod, and the record of their messages.
 
-testing/failover/week/applications.py describes the lines that the applications read and print.
+testing/trials/week/applications.py describes the lines that the applications read and print.
 """
 
 import subprocess

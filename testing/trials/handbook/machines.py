@@ -8,7 +8,7 @@ import uuid
 from contextlib import suppress
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 MACHINES = ["mq0", "mq1", "mq2", "mq3", "mq4", "mq5", "lb", "workstation"]
 SUBNET = "10.213.77"
 VIRTUAL_IP = f"{SUBNET}.50"

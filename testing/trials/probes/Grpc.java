@@ -1,4 +1,4 @@
-// The probe for RocketMQ's gRPC client for Java. `measure` says what a probe does.
+// The probe for RocketMQ's gRPC client for Java. `measure-failover` says what a probe does.
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.util.Map;

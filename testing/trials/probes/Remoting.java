@@ -1,4 +1,4 @@
-// The probe for RocketMQ's remoting client, 4.9 or 5.x. `measure` says what a probe does.
+// The probe for RocketMQ's remoting client, 4.9 or 5.x. `measure-failover` says what a probe does.
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.util.List;

@@ -1,4 +1,4 @@
-// The probe for RocketMQ's starter for Spring Boot. `measure` says what a probe does.
+// The probe for RocketMQ's starter for Spring Boot. `measure-failover` says what a probe does.
 import org.apache.rocketmq.spring.annotation.*;
 import org.apache.rocketmq.spring.core.*;
 import org.springframework.boot.SpringApplication;

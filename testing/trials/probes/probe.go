@@ -1,4 +1,4 @@
-// The probe for RocketMQ's remoting client for Go. `measure` says what a probe does.
+// The probe for RocketMQ's remoting client for Go. `measure-failover` says what a probe does.
 package main
 
 import (

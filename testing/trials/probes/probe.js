@@ -1,4 +1,4 @@
-// The probe for RocketMQ's gRPC client for Node.js. `measure` says what a probe does.
+// The probe for RocketMQ's gRPC client for Node.js. `measure-failover` says what a probe does.
 import { setTimeout as sleep } from 'node:timers/promises';
 import { ConsumeResult, Producer, PushConsumer } from 'rocketmq-client-nodejs';
 

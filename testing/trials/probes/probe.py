@@ -1,4 +1,4 @@
-"""The probe for RocketMQ's gRPC client for Python. `measure` says what a probe does."""
+"""The probe for RocketMQ's gRPC client for Python. `measure-failover` says what a probe does."""
 
 import itertools
 import os

@@ -1,4 +1,4 @@
-//! The probe for our own client. `measure` says what a probe does.
+//! The probe for our own client. `measure-failover` says what a probe does.
 #![allow(clippy::print_stdout, reason = "printing is what this program is for")]
 
 use std::time::Duration;
