@@ -1,4 +1,4 @@
-//! The rules: pure functions from a snapshot to findings. tools/admin/README.md lists them.
+//! The rules: pure functions from a snapshot to findings. docs/reference/doctor.md lists them.
 
 mod consumers;
 mod disk_space;
