@@ -168,6 +168,14 @@ pub enum GroupError {
         /// The node.
         node: u64,
     },
+    /// A member has joined an import, so only the imported store may form the group.
+    #[error(
+        "node {node} ran mqbroker import --join, and waits for the imported store: start the replica that has it"
+    )]
+    AwaitsImport {
+        /// The node.
+        node: u64,
+    },
     /// A member that had records or committed entries does not answer.
     #[error(
         "node {node} had data when it was last seen, and does not answer: start it. If its data is lost, start it with an empty \

@@ -26,6 +26,8 @@ pub enum Founder {
     Formed,
     /// It has the messages of a classic store.
     HasRecords,
+    /// Its store has joined an import, and the founder does not have the imported messages.
+    AwaitsImport,
     /// It does not answer.
     Absent {
         /// Whether it had data when the founder last met it.
@@ -42,12 +44,20 @@ pub enum NotFounded {
     AlreadyFormed,
     /// A member has messages, and must be the founder.
     HasRecords(usize),
+    /// A member waits for the imported store, which must be the founder.
+    AwaitsImport(usize),
     /// Every member has to answer, and this one does not.
     Absent(usize),
     /// Only so many members answer.
     TooFew(usize),
     /// The name servers have yet to answer, or know a group whose messages an absent member may have.
     Witnessed,
+}
+
+/// Whether a store that belongs to no group takes part in a founder's group. A store that has joined an import knows that the
+/// group has messages, so it refuses a founder without any.
+pub fn welcomes_founder(awaits_import: bool, founder_has_data: bool) -> bool {
+    !awaits_import || founder_has_data
 }
 
 /// Decides whether these members found a group.
@@ -59,8 +69,11 @@ pub fn may_found(members: &[Founder], bootstrap: Bootstrap, witness: Witness) ->
         match member {
             Founder::Formed => return Err(NotFounded::AlreadyFormed),
             Founder::HasRecords => return Err(NotFounded::HasRecords(at)),
-            Founder::Ready | Founder::Absent { .. } => {}
+            Founder::Ready | Founder::AwaitsImport | Founder::Absent { .. } => {}
         }
+    }
+    if let Some(at) = members.iter().position(|member| *member == Founder::AwaitsImport) {
+        return Err(NotFounded::AwaitsImport(at));
     }
     let present = members.iter().filter(|member| **member == Founder::Ready).count();
     match (bootstrap, members.iter().position(|member| *member != Founder::Ready)) {

@@ -16,7 +16,7 @@ pub use diagnosis::{
     Activity, Cause, Command, Contact, Damage, Diagnosis, GroupView, LastResort, Peer, Place, ReplicaFacts,
     Step, Unfit, diagnose, quoted,
 };
-pub use founding::{Bootstrap, Founder, NotFounded, Standbys, may_found};
+pub use founding::{Bootstrap, Founder, NotFounded, Standbys, may_found, welcomes_founder};
 pub use identity::{GroupIdentity, LogEnd, Mark, second_of};
 pub use known_group::{Claim, KnownGroup, Objection, ReplacedGroup, Verdict, Witness};
 pub use rejoining::{RejoinStep, Seat};

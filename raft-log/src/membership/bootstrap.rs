@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use raft_rules::{Bootstrap, Founder, NotFounded, Witness, may_found};
 
 use crate::error::GroupError;
-use crate::net::handshake::{CallError, Welcome};
+use crate::net::handshake::{CallError, Refusal, Welcome};
 use crate::storage::members::Member;
 
-/// A member that was greeted: its number, its address and its answer; `None` for this node.
+/// A member that was greeted: its number, its address and its answer; `None` for this node, unless it refuses itself as a founder.
 pub(crate) type Asked = (u64, String, Option<Result<Welcome, CallError>>);
 
 /// The members that the group begins with, or why it cannot be formed. `had_data` says whether a member had data when it was last seen.
@@ -26,6 +26,7 @@ pub(crate) fn first_members(
         Some(Ok(welcome)) if welcome.is_formed => Founder::Formed,
         Some(Ok(welcome)) if welcome.has_records => Founder::HasRecords,
         Some(Ok(_)) | None => Founder::Ready,
+        Some(Err(CallError::Refused(Refusal::AwaitsImport))) => Founder::AwaitsImport,
         Some(Err(_)) => Founder::Absent { had_data: had_data(*node) },
     };
     let founders: Vec<Founder> = asked.iter().map(founder).collect();
@@ -54,6 +55,7 @@ fn refusal(why: NotFounded, asked: &[Asked]) -> GroupError {
         NotFounded::DataAbsent(at) => GroupError::DataAbsent { node: asked[at].0 },
         NotFounded::AlreadyFormed => GroupError::AlreadyFormed,
         NotFounded::HasRecords(at) => GroupError::HasRecords { node: asked[at].0 },
+        NotFounded::AwaitsImport(at) => GroupError::AwaitsImport { node: asked[at].0 },
         NotFounded::Absent(at) => {
             let (node, address, answer) = &asked[at];
             let error = answer.as_ref().and_then(|answer| answer.as_ref().err());

@@ -101,6 +101,9 @@ pub(crate) enum Refusal {
     Itself,
     #[error("generation {generation} has taken the group over")]
     Superseded { generation: u64 },
+    /// Releases before 0.8.0 cannot decode this, and count the member as absent.
+    #[error("it waits for the imported store")]
+    AwaitsImport,
 }
 
 /// Why a call to a peer failed.

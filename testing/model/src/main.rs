@@ -4,6 +4,7 @@
 
 mod founding;
 mod generations;
+mod moving_in;
 mod rejoining;
 mod votes;
 
@@ -16,6 +17,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use self::founding::Founding;
 use self::generations::Generations;
+use self::moving_in::MovingIn;
 use self::rejoining::Rejoining;
 use self::votes::Votes;
 
@@ -25,7 +27,9 @@ fn main() -> ExitCode {
     let generations = Generations::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
     let rejoining = Rejoining::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
     let founding = Founding::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
-    let failures = founding
+    let moving_in = MovingIn::cases().into_iter().map(|(model, broken)| check(model, broken));
+    let failures = moving_in
+        .chain(founding)
         .chain(rejoining)
         .chain(generations)
         .chain(votes)

@@ -317,6 +317,7 @@ impl RaftReplica {
                 GroupError::AlreadyFormed
                 | GroupError::TooFewMembers { .. }
                 | GroupError::HasRecords { .. }
+                | GroupError::AwaitsImport { .. }
                 | GroupError::DataAbsent { .. }
                 | GroupError::StandbyMayHaveData { .. }
                 | GroupError::Witnessed
