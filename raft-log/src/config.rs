@@ -71,6 +71,8 @@ pub struct RaftLogConfig {
     pub scrub_bytes_per_second: u64,
     /// Where a classic store's records end: the log begins there. 0 for an empty store; later starts ignore it.
     pub prefix_end: u64,
+    /// Whether an import has created the store. Without records, it then waits for the member that has them. Default false.
+    pub is_import: bool,
     /// How the records before `prefix_end` are checked, on every member. Without it they are neither checked nor repaired.
     pub is_record: Option<IsRecord>,
     /// A node whose log begins behind this position, and behind what has expired, sends no snapshot: the receiver would drop its
@@ -125,6 +127,7 @@ impl RaftLogConfig {
             scrub_bytes_per_second: 4 << 20,
             scrub_interval: Duration::from_secs(3600),
             prefix_end: 0,
+            is_import: false,
             is_record: None,
             needed_from: Arc::new(AtomicU64::new(u64::MAX)),
             applied_end: 0,

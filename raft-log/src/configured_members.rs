@@ -37,7 +37,7 @@ impl RaftLog {
                     Ok(welcome) if welcome.is_formed || welcome.has_records || welcome.last.is_some() => {
                         Answerer::Taken
                     }
-                    Ok(_) => Answerer::New,
+                    Ok(_) | Err(CallError::Refused(Refusal::AwaitsImport)) => Answerer::New,
                     Err(CallError::Refused(Refusal::Itself)) => Answerer::Itself,
                     Err(error) => {
                         tracing::debug!(node, address, %error, "a configured member does not answer");

@@ -36,6 +36,7 @@ impl RaftLog {
             last: self.last_entry(),
             is_founding: uncommitted_content(&self.replica.log)
                 .is_some_and(|content| content != LogContent::Data),
+            awaits_import: self.replica.awaits_import(),
             may_lack_entries: !eligibility.may_vote(),
             damage: self.repair.unrepaired(),
             witnessed: if let Witness::Saw(mark) = eligibility.witness() { Some(mark) } else { None },

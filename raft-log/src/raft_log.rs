@@ -28,7 +28,7 @@ use crate::host::Host;
 use crate::membership::bootstrap::{self, Asked};
 use crate::membership::members_with_data::HAS_DATA;
 use crate::membership::replica::Replica;
-use crate::net::handshake::{CallError, Caller, Channel, Welcome, announced_version};
+use crate::net::handshake::{CallError, Caller, Channel, Refusal, Welcome, announced_version};
 use crate::net::kept_connections::KeptConnections;
 use crate::repair::running::OnlineRepair;
 use crate::start::{self, Parts, RecoveredLog, Started};
@@ -310,9 +310,10 @@ impl RaftLog {
         address: &'a str,
     ) -> BoxFuture<'a, Result<u32, GroupError>> {
         let (caller, target) = (self.caller.clone(), Member::new(address.to_owned(), 0));
+        let has_data = self.replica.has_data().then_some(HAS_DATA);
         let ask = async move {
             let (mut connection, _) =
-                caller.connect(node, &target, Channel::Greeting, None, GREETING_TIMEOUT).await?;
+                caller.connect(node, &target, Channel::Greeting, has_data, GREETING_TIMEOUT).await?;
             let announced = tokio::time::timeout(GREETING_TIMEOUT, announced_version(&mut connection));
             announced.await.unwrap_or(Err(CallError::TimedOut))
         };
@@ -409,7 +410,8 @@ impl RaftLog {
     async fn ask_all(&self, members: &BTreeMap<u64, String>) -> Result<Vec<Asked>, GroupError> {
         let asked = members.iter().map(|(node, address)| async {
             let is_me = *node == self.replica.node;
-            let answer = if is_me { None } else { Some(self.greet(*node, address).await?) };
+            let own_refusal = || self.replica.awaits_import().then(|| Err(Refusal::AwaitsImport.into()));
+            let answer = if is_me { own_refusal() } else { Some(self.greet(*node, address).await?) };
             Ok::<Asked, GroupError>((*node, address.clone(), answer))
         });
         futures_util::future::join_all(asked).await.into_iter().collect()

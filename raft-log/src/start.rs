@@ -282,6 +282,7 @@ fn open(
     let mut replica = replica.map_err(|source| LogError::Network { action: "start a thread", source })?;
     (replica.members_with_data, replica.is_record) = (members_with_data, config.is_record);
     (replica.needed_from, replica.group) = (Arc::clone(&config.needed_from), group);
+    replica.is_import = config.is_import;
     replica.bulk_budget = Arc::clone(&config.bulk_budget);
     Ok(replica)
 }

@@ -1,6 +1,7 @@
 //! A classic store becomes the first replica of a group. No message, topic or offset is lost, whatever happens in between.
 
 use disk::Disk;
+use protocol::{RemotingCommand, RequestCode};
 
 use crate::members::voters;
 use crate::support::{Client, until};
@@ -79,17 +80,52 @@ async fn a_directory_of_a_replica_without_a_word_in_it_does_not_cost_a_classic_s
 
 #[tokio::test(start_paused = true)]
 async fn replicas_that_joined_an_import_form_no_group_without_the_imported_one() {
+    for joined in [&[1, 2][..], &[1], &[2]] {
+        let mut trio = Trio::unstarted(&[]);
+        fill(&trio, 0).await;
+        joined.iter().for_each(|number| join_import(&trio, *number));
+        for number in 1..3 {
+            trio.start_again(number).await;
+        }
+        assert_waits_for_import(&trio).await;
+        trio.start_again(0).await;
+        assert_has(&trio.client(trio.leader().await), MESSAGES, 7).await;
+        until("all vote", || voters(&trio, 0) == 3).await;
+        // A store that has copied the import is an ordinary member.
+        trio.stop_one(0).await;
+        trio.stop_one(joined[0]).await;
+        trio.start_again(joined[0]).await;
+        assert_has(&trio.client(trio.leader().await), MESSAGES, 7).await;
+        trio.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_joined_store_waits_while_the_imported_machine_runs_without_its_volume() {
     let mut trio = Trio::unstarted(&[]);
-    fill(&trio, 0).await;
-    for number in 1..3 {
-        trio.disk(number).create_dir_all(&trio.root(number)).expect("made");
-        disk::replace_file(trio.disk(number), &trio.root(number).join("import.json"), b"{}")
-            .expect("written");
+    join_import(&trio, 1);
+    for number in 0..3 {
         trio.start_again(number).await;
     }
-    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
-    assert!(!trio.leads(1).await && !trio.leads(2).await);
+    assert_waits_for_import(&trio).await;
+    trio.stop_one(0).await;
+    trio.empty_disk_of(0);
+    fill(&trio, 0).await;
     trio.start_again(0).await;
     assert_has(&trio.client(trio.leader().await), MESSAGES, 7).await;
     trio.stop().await;
+}
+
+fn join_import(trio: &Trio, number: usize) {
+    trio.disk(number).create_dir_all(&trio.root(number)).expect("made");
+    disk::replace_file(trio.disk(number), &trio.root(number).join("import.json"), b"{}").expect("written");
+}
+
+async fn assert_waits_for_import(trio: &Trio) {
+    tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    for number in 1..3 {
+        let status = trio.client(number).call(RemotingCommand::request(RequestCode::RaftStatus)).await;
+        let why = String::from_utf8_lossy(&status.body);
+        assert!(why.contains("waits for the imported store"), "n{number}: {why}");
+    }
 }

@@ -163,7 +163,7 @@ async fn look_for_absent(group: &impl ChangeMembers, replica: &Replica, caller: 
             Ok((_, welcome)) if welcome.has_records => {
                 tracing::error!(
                     node = id,
-                    "this member holds messages of its own and cannot join: move its store away, and keep it"
+                    "this member holds messages of its own and cannot join: keep its store, and run mqadmin doctor"
                 );
             }
             // Entry 0 is left behind by an attempt to form a group; later entries were committed by another group.

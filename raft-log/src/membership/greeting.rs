@@ -5,7 +5,7 @@
 //! members get: the caller's own, if this node knows it as a member's; or this node's, for a member that joined while this
 //! node was away. A founder whose attempt has failed belongs to no group yet: a leader learns its identity, as that of an empty store.
 
-use raft_rules::LogContent;
+use raft_rules::{LogContent, welcomes_founder};
 
 use crate::membership::log_content::{log_content, uncommitted_content};
 use crate::membership::replica::Replica;
@@ -67,6 +67,10 @@ pub(crate) fn judge(hello: &Hello, replica: &Replica) -> Result<Welcome, Refusal
             Some(_) | None if !is_trusted => return Err(Refusal::Stranger),
             Some(_) | None => {}
         }
+    }
+    let may_be_founder = hello.channel == Channel::Greeting && hello.to_store == 0 && !is_itself;
+    if may_be_founder && !welcomes_founder(replica.awaits_import(), hello.acked.is_some()) {
+        return Err(Refusal::AwaitsImport);
     }
     if gives_way(hello, replica) {
         // Leaders of every release admit a store whose log ends with entry 0. Their entries replace this node's blank ones too.

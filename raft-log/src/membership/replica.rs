@@ -76,6 +76,8 @@ pub(crate) struct Replica {
     pub(crate) renewed_lease: RenewedLease,
     pub(crate) leader_signs: LeaderSigns,
     pub(crate) members_with_data: MembersWithData,
+    /// See [`RaftLogConfig::is_import`](crate::RaftLogConfig::is_import).
+    pub(crate) is_import: bool,
     /// The standbys of the group that has the broker name, while this node belongs to no group.
     pub(crate) known_standbys: Mutex<Standbys>,
     pub(crate) group: GroupFile,
@@ -167,6 +169,7 @@ impl Replica {
             renewed_lease: RenewedLease::default(),
             leader_signs: LeaderSigns::default(),
             members_with_data: MembersWithData::default(),
+            is_import: false,
             known_standbys: Mutex::default(),
             group: GroupFile::default(),
             has_retired: Notify::new(),
@@ -201,6 +204,11 @@ impl Replica {
     /// Whether this node belongs to a group, as far as it knows.
     pub(crate) fn is_formed(&self) -> bool {
         !self.members.read().is_empty() || self.copies_from().is_some()
+    }
+
+    /// Whether this store has joined an import, and no group has taken it in yet.
+    pub(crate) fn awaits_import(&self) -> bool {
+        self.is_import && !self.is_formed() && !self.has_data()
     }
 
     /// The leader for which this node copies the log: the group counts on it already, although it has no entry yet.

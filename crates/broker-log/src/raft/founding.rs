@@ -1,6 +1,6 @@
 //! The replicas of a new group form it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use config::number_of;
 use raft_log::{Bootstrap, GroupError};
@@ -32,7 +32,8 @@ impl RaftReplica {
             if !status.borrow_and_update().peers.is_empty() && !lacks_members {
                 return;
             }
-            let bootstrap = self.bootstrap(self.runtime.now(), with_majority);
+            let bootstrap =
+                if self.runtime.now() >= with_majority { Bootstrap::Majority } else { Bootstrap::Everybody };
             let is_first = rank == 0 || lacks_members || self.log.holds_classic_store();
             if is_first || bootstrap == Bootstrap::Majority {
                 let outcome = self.log.initialize(self.peer_addresses(), bootstrap).await;
@@ -68,15 +69,6 @@ impl RaftReplica {
                 }
             }
             let _ = tokio::time::timeout(FORMED_YET, status.changed()).await;
-        }
-    }
-
-    /// After an import one member has the messages, so no majority forms the group without it.
-    fn bootstrap(&self, now: Instant, with_majority: Instant) -> Bootstrap {
-        if now >= with_majority && !self.directory.facts().is_import {
-            Bootstrap::Majority
-        } else {
-            Bootstrap::Everybody
         }
     }
 }

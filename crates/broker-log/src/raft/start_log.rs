@@ -76,6 +76,7 @@ pub(super) struct LogParts<'a> {
     pub(super) broker: &'a str,
     pub(super) number: u64,
     pub(super) prefix_end: u64,
+    pub(super) is_import: bool,
     pub(super) runtime: &'a Runtime,
     pub(super) network: &'a Network,
     pub(super) facts: ReplicaFacts,
@@ -95,6 +96,7 @@ impl<'a> LogParts<'a> {
     ) -> Result<Self, OperationError> {
         let (peers, me, number) = members(&config.raft)?;
         let (segments, disk) = (open_segments(config, disk, facts)?, Arc::clone(disk));
+        let is_import = facts.is_import;
         let (facts, waiting) = Default::default();
         Ok(Self {
             config,
@@ -105,6 +107,7 @@ impl<'a> LogParts<'a> {
             broker,
             number,
             prefix_end: 0,
+            is_import,
             runtime,
             network,
             facts,
@@ -220,6 +223,7 @@ impl<'a> LogParts<'a> {
             network: self.network.clone(),
             peer_addresses: self.peers.iter().filter_map(address).collect(),
             prefix_end: self.prefix_end,
+            is_import: self.is_import,
             facts: self.facts.clone(),
             waiting: self.waiting.clone(),
             bulk_budget: Arc::clone(&self.bulk_budget),

@@ -45,6 +45,8 @@ pub struct ReplicaFacts {
     pub last: Option<LogEnd>,
     /// Whether its log holds only an attempt to found the group, of which nothing is known to be committed.
     pub is_founding: bool,
+    /// Whether its store has joined an import, and has yet to meet the imported one.
+    pub awaits_import: bool,
     /// Whether it does not vote, because it may lack entries that it acknowledged.
     pub may_lack_entries: bool,
     /// Damage that no member has repaired.

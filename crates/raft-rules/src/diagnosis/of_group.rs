@@ -155,6 +155,9 @@ impl<'a> Group<'a> {
             // There is a group, and its leader may yet take this replica in.
             return None;
         }
+        if let Some(joined) = self.view.all().find(|one| one.awaits_import) {
+            return Some(self.without_import(joined));
+        }
         let Some((server, objection)) = self.view.all().find_map(|one| one.objection.as_ref()) else {
             let why = format!("the group is not founded yet: {}", self.absence());
             let waits = Diagnosis::new(Cause::Unfounded, why, self.start_absent());
@@ -176,6 +179,18 @@ impl<'a> Group<'a> {
             "start every replica with an empty store. If a machine is gone, start a majority and ",
         );
         Some(waits.or(only_if, step, "all its messages"))
+    }
+
+    fn without_import(&self, joined: &ReplicaFacts) -> Diagnosis {
+        let waits = format!("n{} ran mqbroker import --join, and waits for the imported store", joined.node);
+        let step = if self.absent.is_empty() {
+            let what = "check that one replica runs on the imported store. If that store is lost, stop the replica with \
+                        RocketMQ's newest log, delete its new store, and import there without --join";
+            Step::new(what, [])
+        } else {
+            self.start_absent()
+        };
+        Diagnosis::new(Cause::Unfounded, clauses([waits, self.absence()]), step)
     }
 
     /// Too few voters can vote, or the only log that could win cannot be replicated.

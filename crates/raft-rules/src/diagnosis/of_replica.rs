@@ -70,7 +70,9 @@ pub(super) fn outside(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Opti
         Place::HoldsRecords => (
             format!(
                 "{node} cannot join its group: the group was formed without it, and it holds messages of its own. A group begins with \
-                 them only if the stores of all other replicas are empty"
+                 them only if the stores of all other replicas are empty. To serve these messages, as after an import, keep this \
+                 store: stop all replicas, move the stores of the others away, and start this replica first. The next step gives \
+                 them up instead"
             ),
             own.move_store_away(),
         ),
