@@ -1,24 +1,90 @@
-//! Compares the accounts of RocketMQ 4. They are not in the store, so a broker may find other files than RocketMQ has read.
+//! Compares the accounts of RocketMQ 4. They are not in the store, so a broker may find other files than RocketMQ has read, or none.
 
-use import::Comparison;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use import::{Comparison, Rehearsal};
+use protocol::body::GetBrokerClusterAclConfigResponseBody as Accounts;
 
 use super::sides::Sides;
+use crate::auth::AccountFiles;
+use crate::error::BrokerError;
 
-pub(super) fn compare(Sides { ours, theirs }: &Sides<'_>, result: &mut Comparison) {
-    let Some(own) = ours.accounts.as_ref().map(|files| files.current().listed()) else { return };
-    let path = ours.config.get().auth.plain_acl_path();
-    let (count, path) = (own.plain_access_configs.len(), path.display());
-    let Some(theirs) = &theirs.accounts else {
+const MIGRATE: &str =
+    "Set migrateAuthFromV1Enabled=true, and plainAclFile to a copy of RocketMQ's plain_acl.yml";
+const NO_WHITE_LIST: &str = "would be refused without a password, because users have no white list";
+
+pub(super) fn compare(
+    sides: &Sides<'_>,
+    rehearsal: &Rehearsal<'_>,
+    result: &mut Comparison,
+) -> Result<(), BrokerError> {
+    let Sides { ours, theirs } = sides;
+    let keys = ours.config.get().auth.clone();
+    let path = keys.plain_acl_path().display().to_string();
+    if let Some(files) = &ours.accounts {
+        let own = files.current().listed();
+        compare_files(theirs.accounts.as_ref(), &own, "accounts and the white list", &path, result);
+        return Ok(());
+    }
+    if !keys.authentication_enabled || !theirs.checks_accounts {
+        return Ok(());
+    }
+    let mut listed = theirs.accounts.clone();
+    let mut white_listed = listed.as_mut().map(take_white_lists).unwrap_or_default();
+    if keys.migrate_accounts {
+        let files =
+            AccountFiles::open(Arc::clone(&rehearsal.disk), keys.plain_acl_path(), ours.runtime.clone())?;
+        let mut own = files.current().listed();
+        // RocketMQ's slaves need its white list until they stop. So the operator accepts the loss in the copy of the file.
+        for client in take_white_lists(&mut own) {
+            white_listed.remove(&client);
+            result.lost.push(format!(
+                "{client} {NO_WHITE_LIST}. Give each application there an account and its password, and then remove the address \
+                 from {path}"
+            ));
+        }
+        compare_files(listed.as_ref(), &own, "accounts that become users", &path, result);
+    } else if let Some(listed) = listed {
+        let names = listed.plain_access_configs.iter().map(|account| account.access_key.as_str());
+        let missing: Vec<&str> = names.filter(|name| ours.users.get(name).is_none()).collect();
+        if !missing.is_empty() {
+            result.lost.push(format!("these accounts would be refused: {}. {MIGRATE}", missing.join(", ")));
+        }
+    } else if ours.users.compare(&theirs.users)?.0 == 0 {
+        result.lost.push(format!("every account of RocketMQ would be refused. {MIGRATE}"));
+    }
+    result.warnings.extend(white_listed.iter().map(|client| format!("{client} {NO_WHITE_LIST}")));
+    Ok(())
+}
+
+fn compare_files(theirs: Option<&Accounts>, own: &Accounts, what: &str, path: &str, result: &mut Comparison) {
+    let count = own.plain_access_configs.len();
+    let Some(theirs) = theirs else {
         result.kept.push(format!("{count} accounts in {path} are readable; RocketMQ has not listed its own"));
         return;
     };
-    let changes = auth::account_changes(theirs, &own);
+    let changes = auth::account_changes(theirs, own);
     if changes.is_empty() {
-        result.kept.push(format!("{count} accounts and the white list in {path}"));
+        result.kept.push(format!("{count} {what} in {path}"));
     }
     result.lost.extend(changes.iter().map(|what| {
         format!(
-            "{what} differs between RocketMQ and {path}. Set plainAclFile to the file that RocketMQ reads"
+            "{what} differs between RocketMQ and {path}. Set plainAclFile to the file that RocketMQ reads, or to a current copy"
         )
     }));
+}
+
+/// Removes the global white list and those of the accounts, and describes the clients that each entry admitted.
+fn take_white_lists(accounts: &mut Accounts) -> BTreeSet<String> {
+    let is_set = |address: &String| !address.trim().is_empty();
+    let global = accounts.global_white_addrs.drain(..).filter(is_set);
+    let mut clients: BTreeSet<String> =
+        global.map(|address| format!("a client at the white-listed address {address}")).collect();
+    for account in &mut accounts.plain_access_configs {
+        if let Some(address) = account.white_remote_address.take().filter(is_set) {
+            clients.insert(format!("account {} at its white-listed address {address}", account.access_key));
+        }
+    }
+    clients
 }

@@ -77,7 +77,7 @@ fn compare_all(
     if rehearsal.reads_timers {
         timers::compare_pops(sides, result)?;
     }
-    accounts::compare(sides, result);
+    accounts::compare(sides, rehearsal, result)?;
     let Sides { ours, theirs } = sides;
     for (what, (count, differing)) in
         [("users", ours.users.compare(&theirs.users)?), ("ACLs", ours.policies.compare(&theirs.acls)?)]

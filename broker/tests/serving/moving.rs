@@ -551,6 +551,44 @@ async fn the_rehearsal_compares_the_accounts_with_those_of_the_running_broker() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_rehearsal_names_the_accounts_and_addresses_that_a_broker_with_users_would_refuse() {
+    let moving = Store::with_pop(&[0]).write();
+    let listed = r#"{"globalWhiteAddrs":["10.0.0.*"],"plainAccessConfigs":[{"accessKey":"billing","secretKey":"12345678"},
+        {"accessKey":"shop-app","secretKey":"12345678","whiteRemoteAddress":"10.1.1.1"}]}"#;
+    let running =
+        [(RequestCode::GetBrokerConfig, "aclEnable=true"), (RequestCode::GetBrokerClusterAclConfig, listed)];
+    let keys = [crate::auth::KEYS[0], crate::auth::KEYS[3], ("migrateAuthFromV1Enabled", "true")];
+    let said = moving.rehearse(&keys[..2], &running).await;
+    for named in
+        ["refused: billing, shop-app", "address 10.0.0.*", "shop-app at its white-listed address 10.1.1.1"]
+    {
+        assert_says(said.as_deref(), Err(named));
+    }
+    assert_says(
+        moving.import(&keys[..2]).await.as_deref(),
+        Err("every account of RocketMQ would be refused"),
+    );
+    let shop = "- accessKey: shop-app\n  secretKey: 12345678\n";
+    for (more, expected) in [
+        (String::new(), Err("account shop-app differs")),
+        (
+            format!("{shop}  whiteRemoteAddress: 10.1.1.1\n"),
+            Err("Not ready: account shop-app at its white-listed"),
+        ),
+        (
+            format!("{shop}globalWhiteRemoteAddresses:\n- 10.0.0.*\n"),
+            Err("Not ready: a client at the white-listed"),
+        ),
+        (shop.to_owned(), Ok("Warning: a client at the white-listed address 10.0.0.*")),
+    ] {
+        let file = format!("accounts:\n- accessKey: billing\n  secretKey: 12345678\n{more}");
+        moving.write("../conf/plain_acl.yml", file.as_bytes(), file.len());
+        assert_says(moving.rehearse(&keys, &running).await.as_deref(), expected);
+    }
+    assert_says(moving.import(&keys).await.as_deref(), Ok(FINISHED));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_store_of_a_slave_is_not_called_ready_and_can_still_be_imported() {
     let (moving, keys) = (Store::with_pop(&[0]).write(), [("brokerRole", "SLAVE"), ("brokerId", "1")]);
     assert_says(moving.rehearse(&keys, &[]).await.as_deref(), Err("Not ready: this is the store of a slave"));

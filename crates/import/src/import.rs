@@ -117,8 +117,10 @@ impl Import<'_> {
         if own.term < imported.term {
             self.host.say("It ends in an earlier term. What it has beyond the imported log was never committed, and is left out.");
         }
-        self.host
-            .say(&format!("{} is an empty store, which will copy the imported one.", target.path.display()));
+        self.host.say(&format!(
+            "{} is an empty store, which will copy the imported one. Its replica waits until that one runs.",
+            target.path.display()
+        ));
         self.say_how_to_start(&source, &target, "Start this replica");
         Ok(())
     }
@@ -364,10 +366,11 @@ impl Import<'_> {
         completed: &Completed<'_>,
     ) -> Result<(), ImportError> {
         let Completed { rocketmq, blockers, reads_timers, .. } = completed;
-        let Comparison { kept, mut lost } =
+        let Comparison { kept, mut lost, warnings } =
             self.host.compare(&Rehearsal { disk, root, rocketmq, reads_timers: *reads_timers });
         lost.splice(..0, blockers.iter().cloned());
         kept.iter().for_each(|kept| self.host.say(&format!("Compared: {kept}.")));
+        warnings.iter().for_each(|warning| self.warn(warning));
         lost.iter().take(LOSSES_SHOWN_MAX).for_each(|lost| self.host.say(&format!("Not ready: {lost}.")));
         if lost.len() > LOSSES_SHOWN_MAX {
             self.host.say(&format!("Not ready: {} more differences.", lost.len() - LOSSES_SHOWN_MAX));

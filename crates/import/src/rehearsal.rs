@@ -44,6 +44,8 @@ pub struct Comparison {
     pub kept: Vec<String>,
     /// What would be lost, each with what to do.
     pub lost: Vec<String>,
+    /// What changes, and does not block the move.
+    pub warnings: Vec<String>,
 }
 
 /// The state of the RocketMQ broker.
@@ -59,6 +61,8 @@ pub struct RocketMq<'a> {
     pub users: Vec<u8>,
     /// See `users`.
     pub acls: Vec<u8>,
+    /// Whether it checked accounts when a rehearsal last asked it.
+    pub checks_accounts: bool,
     /// Its accounts, if it runs and lists them: RocketMQ 5 has dropped that request.
     pub accounts: Option<GetBrokerClusterAclConfigResponseBody>,
     /// Whether its consume queues are files, and not in RocksDB.
@@ -86,9 +90,11 @@ impl<'a> RocketMq<'a> {
             let asked = (has_any && source.is_running).then(ask).flatten().map(|body| body.to_vec());
             asked.or_else(|| files.get(file).cloned()).unwrap_or_default()
         };
-        let accounts = (source.is_running && settings.config.auth.acl_enable).then(|| {
-            broker.body("accounts", RemotingCommand::request(RequestCode::GetBrokerClusterAclConfig))
-        });
+        let checks_accounts = running.checks_accounts();
+        let accounts =
+            (source.is_running && (checks_accounts || settings.config.auth.acl_enable)).then(|| {
+                broker.body("accounts", RemotingCommand::request(RequestCode::GetBrokerClusterAclConfig))
+            });
         let default_mode = running.default_mode.as_deref().or_else(|| settings.keys.get(DEFAULT_MODE));
         Self {
             offsets: table::<ConsumerOffsetSerializeWrapper>(files, OFFSETS.1)
@@ -98,6 +104,7 @@ impl<'a> RocketMq<'a> {
             timer_offset: files.get(TIMERS_FILE).and_then(|file| long(file, TIMER_OFFSET_AT)).unwrap_or(0),
             users: stored(USERS),
             acls: stored(ACLS),
+            checks_accounts,
             accounts: accounts.and_then(|body| Body::decode(&body.ok()?).ok()),
             has_queue_files,
             modes: table(files, MODES_FILE).unwrap_or_default(),

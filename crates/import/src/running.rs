@@ -25,6 +25,7 @@ const IN_ROCKSDB: [&str; 2] = ["timerRocksDBEnable", "transRocksDBEnable"];
 /// The RocksDB of popped messages, and the file with which an operator says that it is empty. Source: RocketMQ `PopConsumerService`.
 const POP_DIRECTORY: &str = "kvStore";
 const POPS_EXPORTED: &str = "pops-exported";
+const CHECKS_ACCOUNTS: &str = "aclEnable";
 const ACCOUNTS_IN_DOUBT: &str = "aclEnable=true is ignored by RocketMQ from 5.3.3 on, and the release of this one is unknown. If \
     its clients sign with the accounts of plain_acl.yml, set plainAclFile to that file. Otherwise set aclEnable to false";
 
@@ -83,8 +84,17 @@ impl Running {
         })
     }
 
+    pub(crate) fn checks_accounts(&self) -> bool {
+        self.settings.get(CHECKS_ACCOUNTS).is_some_and(|value| value == "true")
+    }
+
     fn changes(&self, settings: &Settings) -> impl Iterator<Item = Change> {
-        moving::changes(&self.settings, &settings.keys).into_iter()
+        let mut theirs = self.settings.clone();
+        // The two keys exclude each other. The comparison of the accounts says what that change costs.
+        if settings.config.auth.authentication_enabled {
+            theirs.remove(CHECKS_ACCOUNTS);
+        }
+        moving::changes(&theirs, &settings.keys).into_iter()
     }
 
     /// Prints the settings that would change without a loss.
