@@ -120,11 +120,10 @@ impl Broker {
             tls.watch(&tasks, &runtime);
             housekeeping::start(&tasks, &parts);
             Arc::clone(&parts.log).start(&tasks)?;
-            let credentials = parts.config.get().auth.needed_credentials();
             let forwarder = Arc::new(Forwarder::new(
                 Arc::clone(&parts.log),
                 Arc::clone(parts.backlog_reads.budget()),
-                credentials,
+                &parts.config.get().auth,
                 runtime.clone(),
                 network.among_members(),
             ));

@@ -197,6 +197,6 @@ async fn to_each_member(parts: &BrokerParts, shared: &BTreeMap<&str, &str>) -> R
 async fn pass_on(parts: &BrokerParts, address: &str, shared: &BTreeMap<&str, &str>) -> Result<(), String> {
     let text = shared.iter().map(|(key, value)| (*key, *value)).collect::<Properties>().to_text();
     let command = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(text);
-    let replicas = OtherReplicas::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
+    let replicas = OtherReplicas::for_client(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
     replicas.pass_on(address, &parts.identity.address.to_string(), command, WAIT_MAX).await.map(drop)
 }

@@ -1,8 +1,8 @@
 //! The guard: checks whether the sender may make a request, before it is served.
 //!
 //! Always true: the permission for each request code is in one table (`auth::permission`). A request that another broker of the
-//! group forwards was checked there, and its user is checked again here. Every refusal is logged. A replica that is catching
-//! up admits no message by its own users and policies (docs/adr/0082).
+//! group forwards was checked there, or carries its client's signature (docs/adr/0090). Its user is checked again here. Every
+//! refusal is logged. A replica that is catching up admits no message by its own users and policies (docs/adr/0082).
 
 use std::net::IpAddr;
 use std::slice::from_ref;
@@ -116,7 +116,7 @@ impl AuthGuard {
     /// Whether a replica whose tables may be outdated has to check a request by those of its leader.
     fn needs_leader(&self, code: RequestCode, request: &Request) -> bool {
         let name = request.user();
-        let is_of_broker = request.caller.is_forwarded()
+        let is_of_broker = request.caller.is_vouched_for()
             || self.inner_called(name).is_some_and(|inner| inner.check_proof(request.proof()).is_ok());
         let is_exempt = self.unsigned.contains(&code.number())
             && (!self.keys.authorization_enabled || self.unlimited.contains(&code.number()));
@@ -173,7 +173,7 @@ impl AuthGuard {
         let name = Some(request.user()).filter(|name| !name.is_empty());
         if !self.unsigned.contains(&number) {
             let user = self.user(tables, name.ok_or(AuthError::NoUser)?)?;
-            if request.caller.is_forwarded() {
+            if request.caller.is_vouched_for() {
                 user.check_enabled()?;
             } else {
                 self.check_proof(&user, request.proof())?;
@@ -239,7 +239,7 @@ impl AuthGuard {
         let is_forwarded = request.caller.is_forwarded();
         match &self.parts.accounts {
             // Each broker has its own file of accounts, and the one that the client asked has decided.
-            Some(_) if is_forwarded => {}
+            Some(_) if request.caller.is_vouched_for() => {}
             Some(accounts) => {
                 let (command, proof) = (&request.command, request.proof());
                 let name = command.ext_fields.get(ACCESS_KEY);
@@ -261,7 +261,7 @@ impl AuthGuard {
     fn is_repeat(&self, code: RequestCode, request: &Request) -> bool {
         let signer = || signer_of_repeat(&self.parts.users, &self.parts.policies, code, request);
         let has_signed =
-            |user: Arc<User>| request.caller.is_forwarded() || user.check_proof(request.proof()).is_ok();
+            |user: Arc<User>| request.caller.is_vouched_for() || user.check_proof(request.proof()).is_ok();
         self.is_replica && signer().is_some_and(has_signed)
     }
 

@@ -12,6 +12,7 @@ use auth::Proof;
 use smallvec::SmallVec;
 
 use super::channel::ClientChannel;
+use super::client_signature::ClientSignature;
 use crate::error::BrokerError;
 
 /// The client of one request.
@@ -21,7 +22,7 @@ pub(crate) struct Caller {
     address: SocketAddr,
     /// Names of up to 24 bytes need no allocation.
     user: SmallVec<[u8; 24]>,
-    signed: Option<Arc<SignedText>>,
+    signed: Option<Arc<ClientSignature>>,
     is_held: bool,
     /// Set when the client no longer waits for this request, although its connection is open.
     mark: Option<Arc<GoneMark>>,
@@ -45,13 +46,6 @@ impl GoneMark {
     }
 }
 
-/// What a client of another protocol signs instead of its request.
-#[derive(Debug)]
-struct SignedText {
-    text: Box<[u8]>,
-    mac: Box<[u8]>,
-}
-
 impl Caller {
     /// The client at the other end of this channel. `user` is empty without authentication.
     pub(crate) fn new(channel: Arc<dyn ClientChannel>, user: &str) -> Self {
@@ -67,7 +61,11 @@ impl Caller {
 
     /// A client of another protocol, which has signed this text with HMAC-SHA1. The guard checks that with each request.
     pub(crate) fn signed(self, text: &[u8], mac: &[u8]) -> Self {
-        Self { signed: Some(Arc::new(SignedText { text: text.into(), mac: mac.into() })), ..self }
+        self.with_signature(Some(ClientSignature::Text { text: text.into(), mac: mac.into() }))
+    }
+
+    pub(super) fn with_signature(self, signature: Option<ClientSignature>) -> Self {
+        Self { signed: signature.map(Arc::new), ..self }
     }
 
     /// A client that gives up its request when this is set.
@@ -75,10 +73,9 @@ impl Caller {
         Self { mark: Some(mark), ..self }
     }
 
-    /// The text that it has signed, if it does not sign its requests.
-    pub(super) fn signed_text(&self) -> Option<Proof<'_>> {
-        let SignedText { text, mac } = self.signed.as_deref()?;
-        Some(Proof::Mac { text, mac })
+    /// What it has signed, unless that is its request as this broker has it.
+    pub(super) fn proof(&self) -> Option<Proof<'_>> {
+        self.signed.as_deref().map(ClientSignature::proof)
     }
 
     /// The number of its connection. Requests of one connection share their limits.
@@ -94,6 +91,11 @@ impl Caller {
     /// Whether another broker of the group forwarded the request: only such a broker can name another client.
     pub(crate) fn is_forwarded(&self) -> bool {
         self.address != self.channel.peer()
+    }
+
+    /// Whether the broker that forwarded the request has checked its signature.
+    pub(crate) fn is_vouched_for(&self) -> bool {
+        self.is_forwarded() && self.signed.is_none()
     }
 
     /// The user who signed the request; empty without authentication.

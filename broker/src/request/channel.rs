@@ -24,6 +24,11 @@ pub trait ClientChannel: Send + Sync + Debug {
     /// The client's address.
     fn peer(&self) -> SocketAddr;
 
+    /// The other end of the connection. It differs from `peer` where an endpoint in another process names its client.
+    fn socket_peer(&self) -> SocketAddr {
+        self.peer()
+    }
+
     /// Whether the connection is closed.
     fn is_closed(&self) -> bool;
 

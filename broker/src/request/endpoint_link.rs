@@ -71,8 +71,10 @@ pub(crate) async fn greet(
 ) -> Result<Greeting, RemotingError> {
     let hello = || connection.call(RemotingCommand::request(RequestCode::Ready).with_ext(HELLO, "1"), within);
     let mut response = hello().await?;
-    if response.ext_fields.contains(UNTRUSTED) && credentials.is_some() {
-        link::show(connection, credentials).await?;
+    if response.ext_fields.contains(UNTRUSTED)
+        && let Some(credentials) = credentials
+    {
+        link::prove(connection, credentials).await?;
         response = hello().await?;
     }
     let fields = &response.ext_fields;
@@ -110,7 +112,7 @@ pub(crate) fn name_client(command: &mut RemotingCommand, caller: &Caller, call: 
     if !caller.user().is_empty() {
         fields.insert(auth::ACCESS_KEY, caller.user());
     }
-    if let Some(Proof::Mac { text, mac }) = caller.signed_text() {
+    if let Some(Proof::Mac { text, mac }) = caller.proof() {
         fields.insert(SIGNED_TEXT, &HEXLOWER.encode(text));
         fields.insert(SIGNATURE, &HEXLOWER.encode(mac));
     }
@@ -226,7 +228,7 @@ impl Dispatch {
             client
         });
         drop(clients);
-        if self.parts.guard.is_none() {
+        if self.parts.guard.is_none() && !self.parts.forwarder.passes_signatures() {
             return Ok(Caller::new(client, ""));
         }
         // Always with a signed text: without one, the guard would look for a signature of the request.
@@ -279,6 +281,10 @@ impl ClientChannel for LinkedClient {
 
     fn peer(&self) -> SocketAddr {
         self.peer
+    }
+
+    fn socket_peer(&self) -> SocketAddr {
+        self.connection.peer()
     }
 
     fn is_closed(&self) -> bool {

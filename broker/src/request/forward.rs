@@ -25,6 +25,7 @@ use runtime::{Runtime, of_process};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+use super::client_signature::ClientSignature;
 use super::given_up::{HeldCalls, give_up_at};
 use super::link;
 use super::other_replicas::client_of_replicas;
@@ -32,6 +33,7 @@ use super::parked::Parked;
 use super::reply::{Reply, refusal};
 use super::row::{Access, Request, Terms};
 use super::travel_times::{Arrival, TravelTimes};
+use crate::config::AuthKeys;
 use crate::error::BrokerError;
 use crate::log::raft::{BODY_BYTES_MAX, RaftReplica};
 use crate::log::{BrokerLog, Leadership, LogError, UnknownCause};
@@ -76,8 +78,9 @@ pub(crate) struct Forwarder {
     proving: tokio::sync::Mutex<()>,
     /// When the log last said that forwarding fails.
     warned_at: Mutex<Option<Instant>>,
-    /// Signs this broker's requests to the leader, where authentication is on.
+    /// Signs this broker's requests to the leader.
     pub(super) credentials: Option<Credentials>,
+    checks_users: bool,
     /// The number of requests that another broker had to answer.
     forwarded: AtomicU64,
     /// The number of the leaders' responses.
@@ -100,7 +103,7 @@ impl Forwarder {
     pub(crate) fn new(
         log: Arc<dyn BrokerLog>,
         bulk_budget: Arc<BulkBudget>,
-        credentials: Option<Credentials>,
+        keys: &AuthKeys,
         runtime: Runtime,
         network: Network,
     ) -> Self {
@@ -115,12 +118,18 @@ impl Forwarder {
             unreachable: Mutex::default(),
             proving: tokio::sync::Mutex::default(),
             warned_at: Mutex::default(),
-            credentials,
+            credentials: keys.credentials(),
+            checks_users: keys.is_closed(),
             forwarded: AtomicU64::new(0),
             answers: AtomicU64::new(0),
             held: HeldCalls::default(),
             bulk_budget,
         }
+    }
+
+    /// Whether this replica checks no users, and may have a leader that does.
+    pub(super) fn passes_signatures(&self) -> bool {
+        !self.checks_users && self.credentials.is_some() && self.is_in_use()
     }
 
     /// The address that this replica announces. Only replicas forward.
@@ -353,7 +362,8 @@ impl Forwarder {
         let leader = self.client.connect(address).await?;
         let _proving = self.proving.lock().await;
         // The close makes the requests that wait behind this one fail at once.
-        link::show(&leader, self.credentials.as_ref()).await.inspect_err(|_| leader.close())?;
+        let shown = link::show(&leader, self.credentials.as_ref(), !self.checks_users).await;
+        shown.inspect_err(|_| leader.close())?;
         Ok(leader)
     }
 
@@ -368,15 +378,18 @@ impl Forwarder {
             command.ext_fields.insert(own_fields::MAY_BE_OLD, "true");
         }
         self.times.stamp(&mut command, self.runtime.now());
-        if parked.reply.is_oneway() {
-            let _ = leader.oneway(command);
-            return;
-        }
         let (hold, sent_at) = (parked.hold(), self.runtime.now());
-        let caller = (!hold.is_zero()).then(|| parked.request.caller.clone());
+        let caller = (!hold.is_zero() && !parked.reply.is_oneway()).then(|| parked.request.caller.clone());
         let held = caller.as_ref().map(|caller| self.held.add(caller, leader));
         if let Some(call) = held {
             command.ext_fields.insert_i64(own_fields::HELD_CALL, call);
+        }
+        if !self.checks_users && link::leader_checks_signatures(leader) {
+            ClientSignature::pass_on(&parked.request.caller, &mut command);
+        }
+        if parked.reply.is_oneway() {
+            let _ = leader.oneway(command);
+            return;
         }
         let (there, back) = (Arc::clone(self), Arc::clone(leader));
         let answers = self.answers.load(Ordering::Relaxed);

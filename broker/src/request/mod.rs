@@ -9,6 +9,7 @@ mod call;
 mod caller;
 mod cause;
 mod channel;
+mod client_signature;
 mod dispatch;
 mod downloads;
 pub(crate) mod endpoint_link;

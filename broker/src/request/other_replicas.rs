@@ -22,14 +22,19 @@ use crate::log::raft::RaftReplica;
 pub(crate) struct OtherReplicas {
     log: Arc<dyn BrokerLog>,
     client: RemotingClient,
-    /// Signs this broker's requests, where authentication is on.
+    /// Signs this broker's requests. Another replica may check users although this one does not.
     credentials: Option<Credentials>,
 }
 
 impl OtherReplicas {
     pub(crate) fn new(log: Arc<dyn BrokerLog>, config: &Config, network: &Network) -> Self {
-        let credentials = config.auth.needed_credentials();
+        let credentials = config.auth.credentials();
         Self { log, client: client_of_replicas(network.among_members()), credentials }
+    }
+
+    /// The same for a change that a client asks for. A replica that checks no users must not sign it as the brokers' user.
+    pub(crate) fn for_client(log: Arc<dyn BrokerLog>, config: &Config, network: &Network) -> Self {
+        Self { credentials: config.auth.needed_credentials(), ..Self::new(log, config, network) }
     }
 
     /// Passes a request on to all of them, and returns the successful answers.

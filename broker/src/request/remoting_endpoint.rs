@@ -8,8 +8,10 @@ use protocol::{RemotingCommand, own_fields};
 use remoting::{Connection, Handler};
 
 use super::caller::Caller;
+use super::client_signature::ClientSignature;
 use super::dispatch::Dispatch;
 use super::endpoint_link::{self, LinkedClients};
+use super::link;
 use super::reply::Reply;
 use super::row::Request;
 use super::travel_times::Arrival;
@@ -23,6 +25,11 @@ impl Handler for Dispatch {
             if endpoint_link::is_greeting(&command) {
                 self.greeted(connection, &command);
                 linked = connection.attached();
+                continue;
+            }
+            if link::is_offer(&command) {
+                let checks_users = self.parts.config.get().auth.is_closed();
+                connection.send(link::response_to_offer(checks_users).answers(&command));
                 continue;
             }
             if let Some(clients) = &linked
@@ -73,9 +80,15 @@ impl Dispatch {
         let user = self.parts.guard.as_ref().and_then(|_| command.ext_fields.get(auth::ACCESS_KEY));
         let user = user.unwrap_or_default();
         match forwarded_for {
-            None => Caller::new(Arc::clone(connection) as _, user),
+            None => {
+                let is_kept =
+                    self.parts.forwarder.passes_signatures() && command.ext_fields.contains(auth::SIGNATURE);
+                let signature = is_kept.then(|| ClientSignature::Request(Box::new(command.clone())));
+                Caller::new(Arc::clone(connection) as _, user).with_signature(signature)
+            }
             Some(address) => {
-                let caller = Caller::behind(Arc::clone(connection) as _, address, user);
+                let caller = Caller::behind(Arc::clone(connection) as _, address, user)
+                    .with_signature(ClientSignature::passed_in(command));
                 match command.ext_fields.get(own_fields::HELD_CALL).and_then(|call| call.parse().ok()) {
                     Some(call) => caller.until(self.given_up.mark(connection.id(), call)),
                     None => caller,

@@ -54,7 +54,7 @@ impl Request {
 
     /// The evidence for who has sent it.
     pub(crate) fn proof(&self) -> Proof<'_> {
-        self.caller.signed_text().unwrap_or(Proof::Request(&self.command))
+        self.caller.proof().unwrap_or(Proof::Request(&self.command))
     }
 
     /// A time in its header, in milliseconds; zero if it names none.

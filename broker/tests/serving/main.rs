@@ -48,6 +48,7 @@ mod pulls;
 mod rejoining;
 mod repeated_sends;
 mod replication;
+mod requiring_passwords;
 mod restarts;
 mod revive;
 mod rocketmq_timers;

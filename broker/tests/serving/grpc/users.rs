@@ -273,3 +273,35 @@ async fn a_replica_without_the_tables_forwards_and_shows_the_administrator_only_
     assert!(!is_served("wrong", RequestCode::RaftStatus).await);
     assert!(!is_served("secret-1", RequestCode::RaftTrustReplica).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn users_are_served_and_checked_while_only_the_leader_or_only_its_followers_check_them() {
+    for leader_checks in [true, false] {
+        let world = World::new();
+        let replica = async |number: u8| {
+            let id = format!("n{number}");
+            let group = [
+                ("enableDLegerCommitLog", "true"),
+                ("dLegerGroup", "broker-a"),
+                ("dLegerPeers", "n1-10.0.0.1:40911;n2-10.0.0.2:40911;n3-10.0.0.3:40911"),
+                ("dLegerSelfId", id.as_str()),
+                ("preferredLeaderIds", "n1"),
+                ("authenticationWhitelist", "10101"),
+                ("authorizationWhitelist", "10101"),
+            ];
+            let keys = if (number == 1) == leader_checks { &KEYS[..] } else { &KEYS[2..] };
+            world.start(number, &[keys, &group].concat()).await
+        };
+        let _replicas = join_all([replica(1), replica(2), replica(3)]).await;
+        world.leader(&[1]).await;
+        pass(3).await;
+        let connection = world.client(2, "stranger").await;
+        assert_eq!(send(&connection, "unsigned").await, Code::Unauthorized);
+        assert_eq!(send(&signed(&connection, "g", "admin", "wrong"), "guessed").await, Code::Unauthorized);
+        let admin = signed(&connection, "c", "admin", "secret-1");
+        assert_eq!(send(&admin, "signed").await, Code::Ok);
+        let received = admin.receive(TOPIC, 10_000).await;
+        assert_eq!(bodies(&received), ["signed"]);
+        assert_eq!(admin.ack(TOPIC, &received[0]).await, Code::Ok);
+    }
+}

@@ -1,0 +1,88 @@
+//! What a client has signed, and how a follower that checks no users passes that on to a leader that does (docs/adr/0090).
+//!
+//! Always true: a request with [`FIELD`] is admitted only by its client's signature. The field can add a check, and never removes one.
+
+use std::collections::BTreeMap;
+
+use auth::Proof;
+use protocol::{RemotingCommand, own_fields};
+use serde::{Deserialize, Serialize};
+
+use super::caller::Caller;
+
+/// In a forwarded request: [`Passed`] as JSON. The audit log omits fields with such a name.
+const FIELD: &str = "uncheckedSignature";
+/// A follower changes fewer fields of a request than this.
+const CHANGED_FIELDS_MAX: usize = 32;
+
+/// What a client has signed, where that is not the request as this broker has it.
+#[derive(Debug)]
+pub(super) enum ClientSignature {
+    /// A client of another protocol signs a text with HMAC-SHA1.
+    Text { text: Vec<u8>, mac: Vec<u8> },
+    /// A remoting request as its client sent it, before a follower added or changed fields.
+    Request(Box<RemotingCommand>),
+}
+
+/// A signature on its way to the leader.
+#[derive(Serialize, Deserialize)]
+enum Passed {
+    Unsigned,
+    Text {
+        text: Vec<u8>,
+        mac: Vec<u8>,
+    },
+    /// The client's value of each field that the follower has changed; `None` for a field that it has added.
+    Request(BTreeMap<String, Option<String>>),
+}
+
+impl ClientSignature {
+    pub(super) fn proof(&self) -> Proof<'_> {
+        match self {
+            Self::Text { text, mac } => Proof::Mac { text, mac },
+            Self::Request(request) => Proof::Request(request),
+        }
+    }
+
+    /// Tells the leader to check the signature of a request, which must not change any more.
+    pub(super) fn pass_on(caller: &Caller, forwarded: &mut RemotingCommand) {
+        // Policies name addresses, and this broker has not authenticated a peer that speaks for another address.
+        forwarded.ext_fields.insert(own_fields::BORN_HOST, &caller.channel().socket_peer().to_string());
+        let passed = match caller.proof() {
+            None => Passed::Unsigned,
+            Some(Proof::Mac { text, mac }) => Passed::Text { text: text.to_vec(), mac: mac.to_vec() },
+            Some(Proof::Request(original)) => Passed::Request(changed_fields(original, forwarded)),
+        };
+        forwarded.ext_fields.insert(FIELD, &serde_json::to_string(&passed).unwrap_or_default());
+    }
+
+    /// The signature that a follower has left to this broker; `None` if the follower has checked the request.
+    pub(super) fn passed_in(forwarded: &RemotingCommand) -> Option<Self> {
+        Some(match serde_json::from_str(forwarded.ext_fields.get(FIELD)?) {
+            Ok(Passed::Text { text, mac }) => Self::Text { text, mac },
+            Ok(Passed::Request(changed)) if changed.len() <= CHANGED_FIELDS_MAX => {
+                let mut original = forwarded.clone();
+                original.ext_fields.remove(FIELD);
+                for (name, value) in changed {
+                    match value {
+                        Some(value) => original.ext_fields.insert(&name, &value),
+                        None => _ = original.ext_fields.remove(&name),
+                    }
+                }
+                Self::Request(Box::new(original))
+            }
+            // No password gives an empty signature.
+            _ => Self::Text { text: Vec::new(), mac: Vec::new() },
+        })
+    }
+}
+
+fn changed_fields(
+    original: &RemotingCommand,
+    forwarded: &RemotingCommand,
+) -> BTreeMap<String, Option<String>> {
+    let before: BTreeMap<&str, &str> = original.ext_fields.iter().collect();
+    let after: BTreeMap<&str, &str> = forwarded.ext_fields.iter().collect();
+    let changed = after.into_iter().filter(|(name, value)| before.get(name) != Some(value));
+    changed.map(|(name, _)| (name.to_owned(), before.get(name).copied().map(str::to_owned))).collect()
+}
