@@ -1,34 +1,17 @@
 """The trial that moves from a RocketMQ broker into a generated cluster, and then changes how clients connect."""
 
+from . import rocketmq
 from .checks import JAVA, NEW_CERTIFICATE, SERVERS, eventually, printing
 from .generated import CONSUME, INSTALL
 from .growth import SEND_MORE
-from .machines import ROOT
-from .manual import Step, follow
+from .manual import Step, follow, on
 
 ACCESS = "operate/client-access.md"
 MOVE_IN = "deploy/move-in.md"
 
-SERVERS_POM = ROOT / "testing/interop/java/server/pom.xml"
-START_ROCKETMQ = f"""
-mkdir -p /opt/rocketmq/conf
-cd /opt/rocketmq
-cat > pom.xml <<'END'
-{SERVERS_POM.read_text()}END
-mvn -q -Dout=$PWD dependency:copy-dependencies
-printf '%s\\n' brokerClusterName=Shop brokerName=shop-a namesrvAddr=mq0:9876 storePathRootDir=$PWD/store > conf/broker.conf
-start() {{
-    ROCKETMQ_HOME=$PWD java -Xmx1g -XX:TieredStopAtLevel=1 --add-opens=java.base/{{java.nio,sun.nio.ch,jdk.internal.ref}}=ALL-UNNAMED \\
-        -cp 'lib/*' "org.apache.rocketmq.$1.$2" "${{@:3}}" &> /var/log/mq-java-$1.log < /dev/null &
-    echo $! > $1.pid
-}}
-start namesrv NamesrvStartup
-start broker BrokerStartup -c conf/broker.conf
-{eventually("mqadmin updateTopic -n mq0:9876 -c Shop -t Greetings")}
-mqadmin updateTopic -n mq0:9876 -c Shop -t orders
-"""
-STOP_ROCKETMQ = """
-for pid in $(cat /opt/rocketmq/{broker,namesrv}.pid); do kill $pid; tail --pid $pid -f /dev/null; done
+STARTS = f"""
+{rocketmq.written(rocketmq.TRIALS / "handbook/Starts.java")}
+NAMESRV_ADDR='mq0:9876;mq1:9876;mq2:9876' {JAVA} Starts.java
 """
 BUILD_EXAMPLE = "cp -r /usr/share/doc/trireme/examples/java-remoting .\nmvn -q -f java-remoting"
 PLAIN_ADMIN = "JAVA_OPT=-Dtls.config.file= mqadmin"
@@ -43,17 +26,40 @@ done
 """
 
 
+def failing(commands: str, *reasons: str) -> str:
+    """Expects the commands to fail, and to print each of these patterns."""
+    matches = "".join(f"grep -Eq '{reason}' /tmp/said\n" for reason in reasons)
+    return f"if (\n{commands}\n) 2>&1 | tee /tmp/said; then exit 1; fi\n{matches}"
+
+
+def send_as(user: str, password: str, topic: str) -> str:
+    return f"""
+mkdir -p /tmp/client/conf
+printf 'accessKey: {user}\\nsecretKey: {password}\\n' > /tmp/client/conf/tools.yml
+ROCKETMQ_HOME=/tmp/client mqadmin sendMessage -n mq0:9876 -t {topic} -p refused
+"""
+
+
+def refusals(unsigned: str, wrong_password: str, forbidden: str) -> Step:
+    """RocketMQ's accounts and Trireme's users refuse the same sends, in their own words."""
+    commands = failing("ROCKETMQ_HOME=/nonexistent mqadmin sendMessage -n mq0:9876 -t orders -p refused", unsigned)
+    commands += failing(send_as("shop-app", "wrong-secret", "payments"), wrong_password)
+    commands += failing(send_as("shop-app", "shop-secret", "orders"), forbidden)
+    return Step("sends without a user, its password or a permission are refused", "mq1", commands)
+
+
 def send_without_user(body: str) -> Step:
     commands = f"echo {body} | tee -a sent | NAMESRV_ADDR=mq0:9876 {JAVA} Send"
     return Step("a client sends without a user and TLS", "workstation", commands)
 
 
 def client_access() -> list[Step]:
+    plain_send = f"{PLAIN_ADMIN} sendMessage -t orders -p plain"
     is_of_company = "openssl x509 -in /etc/rocketmq/server.pem -noout -issuer | grep company"
     return [
-        Step("a client without TLS is served", "mq0", f"{PLAIN_ADMIN} sendMessage -t orders -p plain"),
+        Step("a client without TLS is served", "mq0", plain_send),
         *follow(ACCESS, "Stop allowing plain clients"),
-        Step("a client without TLS is refused", "mq0", f"! {PLAIN_ADMIN} sendMessage -t orders -p plain"),
+        Step("a client without TLS is refused", "mq0", failing(plain_send, "closed|reset")),
         *follow(ACCESS, "Change from a virtual IP to a balancer"),
         Step("no machine has the virtual IP", SERVERS, "! ip -4 address | grep -w <virtual IP>"),
         Step("another authority signs certificates", "workstation", COMPANY),
@@ -62,25 +68,59 @@ def client_access() -> list[Step]:
     ]
 
 
+def name_servers() -> list[Step]:
+    register, check = follow(MOVE_IN, "Move the clients to the new name server addresses")
+    return [
+        Step("RocketMQ's name servers run on the other hosts", "mq1 and mq2", rocketmq.server("namesrv")),
+        register,
+        check._replace(commands=eventually(f"({check.commands}) | grep -c shop-a | grep -x 3")),
+        Step("clients start with the new addresses", "workstation", STARTS),
+    ]
+
+
+def rehearsals() -> list[Step]:
+    (rehearse,) = follow(MOVE_IN, "Rehearse the import")
+    address = f"white-listed address {rocketmq.WHITE_LISTED}"
+    accounts = [f"Not ready: these accounts would be refused: .*{name}" for name in ("shop-app", "operator")]
+    return [
+        Step("the rehearsal names the accounts", "mq0", failing(rehearse.commands, *accounts, address)),
+        *follow(MOVE_IN, "Bring the users along"),
+        Step("the rehearsal names the white list", "mq0", failing(rehearse.commands, f"Not ready: .*{address}")),
+        Step("the white list is given up", "mq0", f"sed -i /{rocketmq.WHITE_LISTED}/d /etc/trireme/plain_acl.yml"),
+        printing("The move is ready", [rehearse]),
+    ]
+
+
 def move_in() -> list[Step]:
+    require_passwords = follow(MOVE_IN, "Require passwords")
+    refused_by_trireme = refusals("username cannot be null", "check signature failed", "no permission.*Topic:orders")
     return [
         *follow(INSTALL, "Install the package"),
-        Step("RocketMQ runs", "mq0", START_ROCKETMQ),
+        Step("RocketMQ runs", "mq0", rocketmq.START),
+        refusals("No accessKey is configured", "Check signature failed", "No default permission"),
         Step("the example is built", "workstation", BUILD_EXAMPLE),
         send_without_user("hello"),
-        *follow(MOVE_IN, "Write and install the files", "Admit clients without a password"),
-        printing("The move is ready", follow(MOVE_IN, "Rehearse the import")),
+        Step("the signed application starts", "mq3", rocketmq.BEGIN_TRAFFIC),
+        rocketmq.traffic_flows("at RocketMQ"),
+        *name_servers(),
+        *follow(MOVE_IN, "Write and install the files"),
+        *rehearsals(),
         send_without_user("after-the-rehearsal"),
-        Step("RocketMQ stops", "mq0", STOP_ROCKETMQ),
-        *follow(MOVE_IN, "Switch over"),
+        rocketmq.traffic_flows("before the stop"),
+        Step("RocketMQ stops", SERVERS, rocketmq.STOP),
+        *follow(MOVE_IN, "Switch over", "Admit clients without a password", "Start the cluster"),
+        rocketmq.traffic_flows("after the move"),
         send_without_user("after-the-move"),
-        Step("the application gets a user", "workstation", "cluster/admin/create-example"),
-        *follow(MOVE_IN, "Require passwords"),
-        Step(
-            "a send without a user is refused",
-            "mq0",
-            "! ROCKETMQ_HOME=/nonexistent mqadmin sendMessage -n mq0:9876 -t orders -p x",
-        ),
+        *follow(MOVE_IN, "Remove the file of accounts"),
+        Step("the white-listed application gets a user", "workstation", "cluster/admin/create-example"),
+        *on("mq0, under load", require_passwords),
+        Step("the only replica that checks leads", "mq0", eventually("mqadmin transferLeader -b shop-a -i n0")),
+        rocketmq.traffic_flows("while only the leader checks"),
+        refused_by_trireme,
+        *on("mq1, then on mq2", require_passwords),
+        rocketmq.traffic_flows("with passwords"),
+        refused_by_trireme,
+        Step("every message of the signed application is accounted for", "mq3", rocketmq.JUDGE_TRAFFIC),
         *client_access(),
         Step("the application sends", "workstation", SEND_MORE),
         Step("a consumer gets every message", "workstation", CONSUME),
