@@ -7,13 +7,13 @@
 
 mod copy;
 mod log_copy;
+mod partial;
 mod room;
 mod small_files;
 mod source;
 
-use std::fs::{self, DirBuilder, File, TryLockError};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::fs::{self, File};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -23,6 +23,7 @@ use protocol::json::Json;
 
 use self::copy::FileCopy;
 use self::log_copy::LogCopy;
+use self::partial::{create_partial, partial_of, take_partial};
 use self::source::{Source, is_local};
 use crate::broker_options::{find, is_address};
 use crate::call::{Call, Command};
@@ -104,10 +105,6 @@ async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(String, Option<String>)
     Ok(brokers.chain(lost.map(|(name, _)| (name, None))).collect())
 }
 
-fn partial_of(directory: &Path, name: &str) -> PathBuf {
-    directory.join(format!("{name}.partial"))
-}
-
 /// Returns whether an earlier command has left some of these names unfinished.
 ///
 /// A new backup of several names first creates the unfinished directory of each, so it can be repeated wherever it ends. It does not
@@ -129,36 +126,6 @@ fn time_of(backup: &Path) -> Option<String> {
     let description: serde_json::Value =
         serde_json::from_slice(&fs::read(backup.join("backup.json")).ok()?).ok()?;
     description["began"].as_str().filter(|_| backup.join("SHA256SUMS").exists()).map(str::to_owned)
-}
-
-fn create_partial(partial: &Path) -> std::io::Result<()> {
-    partial.parent().map_or(Ok(()), fs::create_dir_all)?;
-    // The tables hold passwords.
-    DirBuilder::new().recursive(true).mode(0o700).create(partial)
-}
-
-/// Creates the directory of an unfinished backup, or empties the one that an interrupted command has left. Returns its lock.
-fn take_partial(partial: &Path) -> anyhow::Result<File> {
-    ensure!(!partial.is_symlink(), "it is a symbolic link: remove it");
-    create_partial(partial)?;
-    let is_left = fs::read_dir(partial)?.next().is_some();
-    let lock = File::open(partial)?;
-    match lock.try_lock() {
-        Err(TryLockError::WouldBlock) => bail!("another backup is writing to it"),
-        Err(error) if is_left => {
-            bail!("it exists, and cannot be locked ({error}): remove it if no other backup runs")
-        }
-        _ => {}
-    }
-    for entry in fs::read_dir(partial)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            fs::remove_dir_all(entry.path())?;
-        } else {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(lock)
 }
 
 /// Makes the backup in a new directory, and returns what to show.
