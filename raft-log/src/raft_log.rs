@@ -397,6 +397,10 @@ impl RaftLog {
             Ok(welcome) if welcome.store == 0 => Err(GroupError::Refused(format!(
                 "node {node} belongs to another group: move its store away, and keep it, because it holds the messages of that group"
             ))),
+            // It would refuse the copy of the log.
+            Ok(welcome) if welcome.has_records => Err(GroupError::Invalid(format!(
+                "n{node} holds messages of its own, and cannot join: stop it, move its store away and keep it, and start it again"
+            ))),
             Ok(welcome) => Ok(Member::new(address.to_owned(), welcome.store)),
             Err(error) => {
                 // The error names the address that was called: this node's own configuration has precedence over the given address.

@@ -225,6 +225,29 @@ async fn a_reply_reaches_a_requester_that_is_connected_only_to_a_standby() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_former_master_is_added_only_after_its_store_was_moved_away() {
+    let mut trio = with_standbys(0).await;
+    let new = trio.start_another().await;
+    trio.stop_one(new).await;
+    trio.empty_disk_of(new);
+    let master = trio.start_classic(new).await;
+    trio.client(new).send("TopicA", 0, "its own", "").await;
+    master.stop().await;
+    trio.start_again(new).await;
+    let address = || Some(format!("{}:40911", host(new)));
+    for is_standby in [false, true] {
+        let refusal = update(&trio, new, address(), is_standby).await.unwrap_err();
+        assert!(refusal.contains("holds messages of its own"), "{refusal}");
+        assert_eq!(status(&trio, 0).await.peers.len(), 3);
+    }
+    trio.stop_one(new).await;
+    trio.empty_disk_of(new);
+    trio.start_again(new).await;
+    assert_eq!(update(&trio, new, address(), false).await, Ok(()));
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_that_would_leave_no_live_majority_is_refused() {
     let mut trio = with_standbys(1).await;
     trio.stop_one(2).await;
