@@ -126,7 +126,7 @@ pub(crate) fn run(
         say(DRILL);
         say(&format!(
             "Start this broker. Move the stores of the other replicas of {} away, and start them: those in dLegerPeers join, and \
-             mqadmin addReplica adds others",
+             mqadmin addReplica adds others, with --standby for a standby",
             names.join(", ")
         ));
     }

@@ -49,7 +49,8 @@ pub(super) fn outside(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Opti
     let group = leader.map_or_else(|| own.broker.clone(), ReplicaFacts::target);
     let address = own.peer(own.node).map_or("RAFT_ADDRESS", |peer| &peer.address);
     let mut add = vec!["addReplica", "-b", &group, "-i", &node, "-a", address];
-    add.extend(known.is_some_and(|peer| peer.is_standby).then_some("--standby"));
+    let is_standby = is_meant_as_standby(own, leader);
+    add.extend(is_standby.then_some("--standby"));
     let add = Command::mqadmin(&add);
     let (why, step) = match own.place {
         Place::Replaced if leader.is_none() => (
@@ -65,7 +66,14 @@ pub(super) fn outside(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Opti
         ),
         Place::NotAMember => (
             format!("{node} is not a member of its group, and receives no messages"),
-            Step::new("add it while the group serves, with --standby for a standby", [add]),
+            Step::new(
+                if is_standby {
+                    "add it as a standby while the group serves. Leave out --standby only if it is meant to vote"
+                } else {
+                    "add it while the group serves, with --standby for a standby"
+                },
+                [add],
+            ),
         ),
         Place::HoldsRecords => (
             format!(
@@ -91,6 +99,17 @@ pub(super) fn outside(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Opti
         _ => None,
     };
     Some(Diagnosis { set_aside, ..Diagnosis::new(Cause::Outside, why, step) })
+}
+
+/// A restored group has forgotten its standbys, so the configuration has to tell. A standby lists the voters in addition to its own
+/// site, and no voter lists it. The replacement of a voter lists itself in that voter's place.
+fn is_meant_as_standby(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> bool {
+    const USUAL_VOTERS: usize = 3;
+    if let Some(listed) = leader.and_then(|leader| leader.peer(own.node)) {
+        return listed.is_standby;
+    }
+    let voters = leader.map_or(0, |leader| leader.peers.iter().filter(|peer| !peer.is_standby).count());
+    own.peers.len() > voters.max(USUAL_VOTERS)
 }
 
 /// A replica whose broker name belongs to another group, or to a later generation.

@@ -59,6 +59,22 @@ fn a_take_over_begins_from_the_most_recent_log_even_if_it_is_damaged() {
 }
 
 #[test]
+fn a_forgotten_standby_is_added_without_a_vote_and_the_replacement_of_a_voter_with_one() {
+    let leader = ReplicaFacts { activity: Activity::Serves, ..member(3, 0, 9) };
+    for (configured, is_standby) in
+        [(&[0, 1, 2, 3, 4, 5][..], true), (&[0, 1, 2, 3], true), (&[0, 1, 3], false)]
+    {
+        let mut own = ReplicaFacts { place: Place::NotAMember, last: None, ..member(0, 3, 0) };
+        own.add_configured(configured.iter().map(|node| (*node, format!("mq{node}:2"))));
+        for others in [vec![leader.clone()], Vec::new()] {
+            let step = diagnose(&GroupView { own: own.clone(), others }).unwrap().step;
+            let line = &step.commands[0].line;
+            assert!(line.contains("addReplica") && line.ends_with("--standby") == is_standby, "{line}");
+        }
+    }
+}
+
+#[test]
 fn only_the_most_recent_majority_is_trusted() {
     let replicas = [(0, 5), (1, 9), (2, 7), (3, 8)].map(|(node, index)| doubted(member(5, node, index)));
     let trusted = [1, 3, 2].map(|node| format!("mqadmin trustReplica -b mq{node}:1")).join("; ");
