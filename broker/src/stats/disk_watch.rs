@@ -20,7 +20,7 @@ pub(crate) fn look(
         Ok(measured) => measured,
         Err(error) => return tracing::warn!(%error, "cannot measure disk usage"),
     };
-    forecast.sample(now_ms, figures.disk_used);
+    forecast.sample(now_ms, figures.disk_used, figures.commit_log_max);
     let next = usage.level_after(*level);
     if std::mem::replace(level, next) != next {
         log_level(next, usage.used_percent, time_until_full(forecast, &figures, config), config);
