@@ -121,7 +121,7 @@ impl Backup {
         self.read_all(step, None)
     }
 
-    /// Copies every file, and checks it again.
+    /// Copies every file, and compares it with its checksum.
     pub(super) fn copy(&self, step: &str, target: &Target, owned: &OwnedStore) -> Result<(), BackupError> {
         self.read_all(step, Some((target, owned)))
     }

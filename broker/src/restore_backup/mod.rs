@@ -1,6 +1,6 @@
 //! `mqbroker restore --backup` and `--rejoin`: replaces the stores of stopped brokers by what `mqadmin backup` wrote, or by nothing.
 //!
-//! Always true: every check of every store comes before the first deletion. A store has the mark of an unfinished restore from before
+//! Always true: every check of every store comes before a store is deleted. A store has the mark of an unfinished restore from before
 //! its first change until all stores are complete, so no broker starts on a part, and the same command continues after a kill.
 
 mod backup;
@@ -56,12 +56,15 @@ pub(crate) fn run(starts: &[Start], options: Options<'_>) -> Result<(), BackupEr
     if options.backup.is_some() {
         say(OWN_OFFSETS);
     }
-    for Restore { name, backup, .. } in &all {
-        if let Some(backup) = backup {
-            backup.verify(&format!("{name}: checking the backup"))?;
+    // Both checks read the whole backup, and the restore repeats them. They come first only to spare a store.
+    if options.dry_run || all.iter().any(|restore| restore.replaces_store) {
+        for Restore { name, backup, .. } in &all {
+            if let Some(backup) = backup {
+                backup.verify(&format!("{name}: checking the backup"))?;
+            }
         }
+        all.iter().try_for_each(Restore::ask_members)?;
     }
-    all.iter().try_for_each(Restore::ask_members)?;
     if options.dry_run {
         say("All checks have passed. Nothing was changed.");
         return Ok(());
@@ -76,6 +79,10 @@ pub(crate) fn run(starts: &[Start], options: Options<'_>) -> Result<(), BackupEr
     say(match options.backup {
         Some(_) => {
             "Done. Start this broker. When it serves, run mqbroker restore --rejoin for its other replicas or its slaves."
+        }
+        None if starts.iter().any(|start| start.config.raft.enabled) => {
+            "Done. Start this broker: it joins and copies the log by itself, unless it is a standby. Add a standby after its start, with \
+             mqadmin addReplica --standby."
         }
         None => "Done. Start this broker: it joins and copies the log by itself.",
     });

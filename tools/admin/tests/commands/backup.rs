@@ -95,7 +95,7 @@ fn back_up_and_restore(kind: &str, settings: &[(&str, &str)]) {
 }
 
 /// Whether `mqbroker restore` succeeds for the broker `a`.
-fn restore(terminal: &Terminal, options: &str, settings: &[(&str, &str)]) -> bool {
+pub fn restore(terminal: &Terminal, options: &str, settings: &[(&str, &str)]) -> bool {
     let directory = terminal.directory.path();
     std::fs::write(directory.join("a.conf"), terminal.config("a", settings).to_text()).unwrap();
     let word =
@@ -159,6 +159,26 @@ fn a_restore_deletes_nothing_before_all_checks_have_passed_and_continues_after_a
     std::fs::write(mark, log.to_str().unwrap()).unwrap();
     assert!(restore(&terminal, "--backup good", &[]));
     expect(&mut terminal, "old\n");
+}
+
+#[test]
+fn a_corrupt_backup_leaves_a_new_machine_unable_to_start_until_a_good_one_is_restored() {
+    let mut terminal = Terminal::start(&["a"], &[]);
+    terminal.create_topic("kept", 1);
+    terminal.succeed("produce kept", b"old\n");
+    terminal.succeed("backup -d good", b"");
+    terminal.succeed("backup -d rotten", b"");
+    terminal.stop_broker();
+    eventually("the broker is not listed", || terminal.run("topicStatus kept", b"").code != 0);
+    let path = |name: &str| terminal.directory.path().join(name);
+    std::fs::remove_dir_all(path("a")).unwrap();
+    let log = File::options().write(true).open(path("rotten/a/commitlog/00000000000000000000")).unwrap();
+    log.write_all_at(b"rot", 90).unwrap();
+    assert!(!restore(&terminal, "--backup rotten --dryRun", &[]) && !path("a/restoring").exists());
+    assert!(!restore(&terminal, "--backup rotten", &[]) && path("a/restoring").exists());
+    assert!(restore(&terminal, "--backup good", &[]));
+    terminal.start_broker("a", &[]);
+    eventually("the backup is served", || terminal.run("tail kept -e", b"").out == "old\n");
 }
 
 #[test]
@@ -308,7 +328,7 @@ fn a_backup_of_a_busy_master_is_restored() {
     back_up_and_restore("classic master", &[]);
 }
 
-fn as_only_replica(test: impl FnOnce(&[(&str, &str)])) {
+pub fn as_only_replica(test: impl FnOnce(&[(&str, &str)])) {
     let peers = format!("n0-127.0.0.1:{}", crate::ports::free_port());
     test(&[
         ("enableDLegerCommitLog", "true"),
