@@ -109,6 +109,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting sends because its disk is full"
 
+      - alert: BackupTooOld
+        # For nightly backups. A replica that was down has missed the last one, and a broker without any backup has no such series.
+        expr: min by (namespace, cluster, node_id) (rocketmq_backup_age_seconds) > 30 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the last complete backup of {{ $labels.node_id }} is {{ $value | humanizeDuration }} old"
+          description: The scheduled mqadmin backup has failed, or no longer runs. Its output shows the reason.
+
       - alert: TieredUploadsFail
         expr: rocketmq_tiered_store_upload_failing == 1
         for: 5m

@@ -6,8 +6,10 @@ use protocol::body::{Body, KVTable};
 use protocol::own_fields::MIDNIGHT;
 
 use super::runtime_info;
+use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::{Answer, Request, success};
+use crate::stats::last_backup;
 
 /// GET_BROKER_RUNTIME_INFO.
 pub(super) fn runtime_info(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
@@ -21,6 +23,13 @@ pub(super) fn runtime_info(parts: &Arc<BrokerParts>, request: &Request) -> Answe
 /// GET_BROKER_HA_STATUS.
 pub(super) fn ha_status(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
     Ok(success().with_body(parts.log.ha_status().encode()))
+}
+
+/// RECORD_BACKUP: `mqadmin backup` has completed a backup of this broker, or of another replica of its group.
+pub(super) fn record_backup(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
+    last_backup::record(&*parts.disk, &parts.started_with.root_dir(), parts.runtime.unix_ms())
+        .map_err(|error| BrokerError::Disk(Arc::new(error)))?;
+    Ok(success())
 }
 
 /// CLEAN_EXPIRED_CONSUMEQUEUE: deletes the light queues without messages. Consume queues follow the log's deletions by themselves.

@@ -65,6 +65,7 @@ fn of_broker(parts: &Arc<BrokerParts>) -> Vec<Row> {
         Row::new(Code::CleanExpiredConsumeQueue, Change, Run::waits(parts, broker::clean_expired_queues)),
         Row::new(Code::DeleteExpiredCommitLog, Change, Run::waits(parts, broker::delete_expired))
             .served_by_followers(),
+        Row::new(Code::RecordBackup, Change, Run::worker(parts, broker::record_backup)).served_by_followers(),
         Row::new(Code::GetBrokerConfig, Read, Run::here(parts, config::get)).served_by_followers(),
         Row::new(Code::UpdateBrokerConfig, Change, Run::waits(parts, config::update))
             .served_by_followers()

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::lines::{Page, labels};
 use crate::parts::BrokerParts;
+use crate::stats::last_backup;
 
 pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
     let permission = parts.config.get().broker.broker_permission;
@@ -22,6 +23,9 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
         "start time of the broker, in Unix seconds",
         started,
     )?;
+    let age = last_backup::age(&*parts.disk, &parts.started_with.root_dir(), parts.runtime.unix_ms());
+    let age = Vec::from_iter(age.map(|age| (labels(&[]), age.as_secs_f64())));
+    page.gauge("rocketmq_backup_age_seconds", "time since the last complete backup", age)?;
     let dropped = vec![(labels(&[]), daemon::output::dropped_lines())];
     page.counter("rocketmq_broker_log_lines_dropped", "log lines that could not be written", dropped)?;
     page.gauge("rocketmq_processor_watermark", "queued requests, by processor", waiting(parts))

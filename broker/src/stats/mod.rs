@@ -6,6 +6,7 @@ mod disk_forecast;
 pub(crate) mod disk_watch;
 pub(crate) mod history;
 mod item;
+pub(crate) mod last_backup;
 pub(crate) mod lite_lag;
 mod names;
 mod put_latency;

@@ -226,6 +226,27 @@ async fn a_replica_that_has_diverged_raises_its_alert() {
     trio.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs promtool; .ci/run installs it"]
+async fn a_missed_nightly_backup_raises_its_alert_also_after_a_restart() {
+    let directory = Arc::new(TempDir::new().expect("a directory"));
+    let served = start_in(&directory, &PAGE).await;
+    assert_eq!(served.client().call(RemotingCommand::request(RequestCode::RecordBackup)).await.code, 0);
+    served.stop().await;
+    let clock = Arc::new(SetClock::default());
+    let (config, _) = Config::parse(&crate::support::properties(&directory, &PAGE)).expect("valid");
+    let runtime = Runtime::with_clock(Arc::clone(&clock) as Arc<dyn Clock>);
+    let broker = Broker::start(Start { runtime, ..Start::new(config) }).await.expect("it starts");
+    let address = broker.local_addr().to_string();
+    let served = Served::new(broker, &directory, address, Network::Tcp);
+    for (hours, fires) in [(25, false), (31, true)] {
+        clock.forward_ms.store(hours * 3_600_000, Ordering::SeqCst);
+        let shown = page(&served).await;
+        assert_eq!(firing(&shown, &shown).contains("BackupTooOld"), fires, "{shown}");
+    }
+    served.stop().await;
+}
+
 /// The machine's clocks; the test can move the wall clock.
 #[derive(Debug, Default)]
 struct SetClock {

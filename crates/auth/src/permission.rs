@@ -201,7 +201,7 @@ pub fn permission(code: RequestCode) -> Permission {
         Code::RaftUpdateReplica => Cluster(CHANGE),
         Code::RaftAnnounceReplica | Code::TakeTransactionChecks | Code::UploadSegment => Cluster(CHANGE),
         Code::GetTieredCatalog | Code::GetAllLiteGroups => Cluster(READ),
-        Code::ChangeTieredStorage => Cluster(CHANGE),
+        Code::ChangeTieredStorage | Code::RecordBackup => Cluster(CHANGE),
         // The first proves by itself which broker sends it; the probes of containers have no password. A connection can give up
         // only its own calls.
         Code::TrustedLink | Code::Ready | Code::GiveUpCall => Nothing,

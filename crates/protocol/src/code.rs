@@ -248,6 +248,7 @@ codes! {
         InitConsumerOffsets = 10171 "INIT_CONSUMER_OFFSETS",
         ForgetBroker = 10172 "FORGET_BROKER",
         ReserveBulkRead = 10180 "RESERVE_BULK_READ",
+        RecordBackup = 10181 "RECORD_BACKUP",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",
         PeekMessage = 200052 "PEEK_MESSAGE",

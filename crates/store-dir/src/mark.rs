@@ -24,5 +24,7 @@ pub const RESTORED: &str = "restored";
 pub const RAFT: &str = "raft";
 /// `mqadmin backup` has copied the store from a replica.
 pub const BACKUP: &str = "raft/backup";
+/// When `mqadmin backup` last completed a backup of this broker name, in Unix milliseconds.
+pub const LAST_BACKUP: &str = "last-backup";
 /// The store was superseded, and runs again. It may have the only copy of messages that have expired.
 pub const RESCUE: &str = "raft/rescue";
