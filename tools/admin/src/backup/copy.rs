@@ -26,7 +26,9 @@ pub(super) struct FileCopy {
 impl FileCopy {
     pub fn create(backup: &Path, name: &str) -> anyhow::Result<Self> {
         let path = backup.join(name);
-        let file = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| File::create(&path));
+        // A file of this name may be shared with other backups, so it is never overwritten.
+        drop(fs::remove_file(&path));
+        let file = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| File::create_new(&path));
         let file = file.with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self { name: name.to_owned(), path, file, digest: digest::Context::new(&SHA256), len: 0 })
     }
@@ -69,8 +71,13 @@ impl FileCopy {
             self.file.sync_all()
         };
         close().with_context(|| format!("cannot write {}", self.path.display()))?;
-        Ok(format!("{}  {}\n", HEXLOWER.encode(self.digest.finish().as_ref()), self.name))
+        Ok(checksum_line(self.digest, &self.name))
     }
+}
+
+/// The line of a file in `SHA256SUMS`.
+pub(super) fn checksum_line(digest: digest::Context, name: &str) -> String {
+    format!("{}  {name}\n", HEXLOWER.encode(digest.finish().as_ref()))
 }
 
 /// Makes the names in a directory and below it durable.

@@ -3,6 +3,7 @@
 //! Always true: the copied segments are contiguous. No segment of the source is kept from being deleted, because a broker whose disk
 //! stays full deletes messages that have not expired.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -13,8 +14,9 @@ use anyhow::{Context, ensure};
 use disk::{RealDisk, Segments};
 
 use super::copy::FileCopy;
+use super::sources::{FileVersion, Segment};
 
-const DIRECTORY: &str = "commitlog";
+pub(super) const DIRECTORY: &str = "commitlog";
 
 pub(super) struct LogCopy {
     source: PathBuf,
@@ -24,10 +26,20 @@ pub(super) struct LogCopy {
     /// The position of the first copied byte, and that after the last.
     start: u64,
     end: u64,
-    /// The checksum lines of the segments that are complete.
-    complete: Vec<String>,
-    /// The segment that holds `end`, and the time of its last write, by which it expires.
-    last: Option<(FileCopy, SystemTime)>,
+    /// The segments before `end`, whether copied or linked.
+    complete: BTreeMap<u64, Segment>,
+    /// The segments that earlier backups share, also those after `end`.
+    linked: BTreeMap<u64, Segment>,
+    /// The segment that holds `end`.
+    last: Option<Unfinished>,
+}
+
+struct Unfinished {
+    copy: FileCopy,
+    /// The time of the segment's last write, by which it expires.
+    modified: SystemTime,
+    /// The store's file when the copy began.
+    source: Option<FileVersion>,
 }
 
 /// The positions of the segments in a directory, in order.
@@ -40,27 +52,52 @@ pub(super) fn segments(directory: &Path) -> io::Result<Vec<u64>> {
     Ok(starts)
 }
 
-fn name(start: u64) -> String {
+pub(super) fn name(start: u64) -> String {
     format!("{start:020}")
+}
+
+pub(super) fn name_in_backup(start: u64) -> String {
+    format!("{DIRECTORY}/{}", name(start))
 }
 
 impl LogCopy {
     pub fn new(source: &Path, backup: &Path) -> io::Result<Self> {
         fs::create_dir(backup.join(DIRECTORY))?;
         let (source, backup) = (source.to_owned(), backup.to_owned());
-        Ok(Self { source, backup, segment_bytes: 0, start: 0, end: 0, complete: Vec::new(), last: None })
+        Ok(Self {
+            source,
+            backup,
+            segment_bytes: 0,
+            start: 0,
+            end: 0,
+            complete: BTreeMap::new(),
+            linked: BTreeMap::new(),
+            last: None,
+        })
+    }
+
+    /// Takes the segments that were linked into the backup. The copy skips them if they are still unchanged when it reaches them.
+    pub fn use_links(&mut self, linked: BTreeMap<u64, Segment>) {
+        self.linked = linked;
+    }
+
+    /// How many bytes `extend` will write.
+    pub fn bytes_to_copy(&self, start: u64, end: u64) -> u64 {
+        let from = start.max(self.end);
+        let linked = self.linked.range(from..).filter_map(|(_, segment)| segment.source);
+        end.saturating_sub(from + linked.map(|file| file.bytes).sum::<u64>())
     }
 
     pub fn range(&self) -> (u64, u64) {
         (self.start, self.end)
     }
 
-    /// Makes the copy reach from the segment at `start` to `end`. Returns false if retention has deleted a segment before it was
-    /// copied; the copy then begins later.
+    /// Makes the copy reach from the segment at `start` to `end`, or to the end of a linked segment there. Returns false if retention
+    /// has deleted a segment before it was copied; the copy then begins later.
     pub fn extend(&mut self, start: u64, end: u64) -> anyhow::Result<bool> {
         self.discard_before(start)?;
         while self.end < end {
-            let segment = self.last.as_ref().map_or(self.end, |(copy, _)| self.end - copy.len);
+            let segment = self.last.as_ref().map_or(self.end, |last| self.end - last.copy.len);
             if !self.copy_segment(segment, end)? {
                 let first = segments(&self.source)?.first().copied().filter(|first| *first > segment);
                 let path = self.source.join(name(segment));
@@ -89,9 +126,16 @@ impl LogCopy {
             ensure!(metadata.len() > 0, "{} is empty", path.display());
             self.segment_bytes = metadata.len();
         }
-        let mut copy = match self.last.take() {
-            Some((copy, _)) => copy,
-            None => FileCopy::create(&self.backup, &format!("{DIRECTORY}/{}", name(segment)))?,
+        let version = FileVersion::of(&metadata);
+        if let Some(linked) = self.linked.get(&segment).filter(|linked| linked.source == version) {
+            self.complete.insert(segment, linked.clone());
+            self.end = segment + self.segment_bytes;
+            return Ok(true);
+        }
+        self.linked.remove(&segment);
+        let (mut copy, source) = match self.last.take() {
+            Some(last) => (last.copy, last.source),
+            None => (FileCopy::create(&self.backup, &name_in_backup(segment))?, version),
         };
         let wanted = (end - segment).min(self.segment_bytes);
         file.seek(SeekFrom::Start(copy.len))?;
@@ -99,9 +143,10 @@ impl LogCopy {
         self.end = segment + copy.len;
         let is_whole = copy.len == wanted && path.try_exists()?;
         if is_whole && copy.len == self.segment_bytes {
-            self.complete.push(copy.finish(0, Some(metadata.modified()?))?);
+            let checksum_line = copy.finish(0, Some(metadata.modified()?))?;
+            self.complete.insert(segment, Segment { checksum_line, source });
         } else {
-            self.last = Some((copy, metadata.modified()?));
+            self.last = Some(Unfinished { copy, modified: metadata.modified()?, source });
         }
         Ok(is_whole)
     }
@@ -114,30 +159,40 @@ impl LogCopy {
         let expired: Vec<u64> =
             segments(&directory)?.into_iter().filter(|segment| *segment < start).collect();
         expired.iter().try_for_each(|segment| fs::remove_file(directory.join(name(*segment))))?;
-        if expired.len() > self.complete.len() {
-            self.last = None;
-        }
-        self.complete.drain(..expired.len().min(self.complete.len()));
+        self.last.take_if(|last| self.end - last.copy.len < start);
+        self.complete = self.complete.split_off(&start);
+        self.linked = self.linked.split_off(&start);
         (self.start, self.end) = (self.start.max(start), self.end.max(start));
         Ok(())
     }
 
     /// Gives the last segment its full size.
     pub fn finish(&mut self) -> anyhow::Result<()> {
-        if let Some((copy, modified)) = self.last.take() {
-            self.complete.push(copy.finish(self.segment_bytes, Some(modified))?);
+        ensure!(
+            self.linked.range(self.end..).next().is_none(),
+            "its log became shorter during the backup: try again"
+        );
+        if let Some(Unfinished { copy, modified, .. }) = self.last.take() {
+            let start = self.end - copy.len;
+            let checksum_line = copy.finish(self.segment_bytes, Some(modified))?;
+            self.complete.insert(start, Segment { checksum_line, source: None });
         }
         Ok(())
     }
 
-    /// The checksum lines of the finished copy.
-    pub fn checksums(self) -> Vec<String> {
-        self.complete
+    /// The segments of the finished copy.
+    pub fn complete(&self) -> &BTreeMap<u64, Segment> {
+        &self.complete
     }
 
-    /// The starts of the copied segments.
-    pub fn starts(&self) -> Vec<u64> {
-        (0..self.complete.len() as u64).map(|nth| self.start + nth * self.segment_bytes).collect()
+    /// The bytes of the finished copy that earlier backups share.
+    pub fn linked_bytes(&self) -> u64 {
+        self.linked.len() as u64 * self.segment_bytes
+    }
+
+    /// The starts of the segments that were read from the store.
+    pub fn copied_starts(&self) -> Vec<u64> {
+        self.complete.keys().copied().filter(|start| !self.linked.contains_key(start)).collect()
     }
 
     /// Where entries and records begin that are damaged in one segment of the finished copy.
@@ -150,16 +205,17 @@ impl LogCopy {
     pub fn copy_again(&mut self, segment: u64) -> anyhow::Result<()> {
         let (path, wanted) = (self.source.join(name(segment)), self.segment_bytes.min(self.end - segment));
         let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let modified = file.metadata()?.modified()?;
-        let mut copy = FileCopy::create(&self.backup, &format!("{DIRECTORY}/{}", name(segment)))?;
+        let metadata = file.metadata()?;
+        let mut copy = FileCopy::create(&self.backup, &name_in_backup(segment))?;
         copy.append(file.take(wanted))?;
         ensure!(
             copy.len == wanted && path.try_exists()?,
             "{} has expired meanwhile: try again",
             path.display()
         );
-        let nth = (segment - self.start) / self.segment_bytes;
-        self.complete[nth as usize] = copy.finish(self.segment_bytes, Some(modified))?;
+        let checksum_line = copy.finish(self.segment_bytes, Some(metadata.modified()?))?;
+        let source = FileVersion::of(&metadata).filter(|_| wanted == self.segment_bytes);
+        self.complete.insert(segment, Segment { checksum_line, source });
         Ok(())
     }
 }
@@ -183,10 +239,33 @@ mod tests {
         assert!(!log.extend(0, 13).unwrap());
         assert!(log.extend(12, 18).unwrap());
         log.finish().unwrap();
-        assert_eq!((log.range(), log.starts()), ((12, 18), vec![12, 16]));
+        assert_eq!((log.range(), log.copied_starts()), ((12, 18), vec![12, 16]));
         let directory = backup.path().join(DIRECTORY);
         let content = |start| fs::read_to_string(directory.join(name(start))).unwrap();
         assert_eq!(segments(&directory).unwrap().into_iter().map(content).collect::<String>(), "ddddee\0\0");
+    }
+
+    #[test]
+    fn a_segment_that_is_replaced_after_it_was_linked_is_copied_and_the_shared_file_stays() {
+        let [source, earlier, backup] = [(); 3].map(|()| TempDir::new().unwrap());
+        [0, 4, 8].into_iter().for_each(|start| fs::write(source.path().join(name(start)), "aaaa").unwrap());
+        let mut first = LogCopy::new(source.path(), earlier.path()).unwrap();
+        assert!(first.extend(0, 12).unwrap());
+        let mut log = LogCopy::new(source.path(), backup.path()).unwrap();
+        for name in [0, 4, 8].map(name_in_backup) {
+            fs::hard_link(earlier.path().join(&name), backup.path().join(&name)).unwrap();
+        }
+        log.use_links(first.complete().clone());
+        assert_eq!(log.bytes_to_copy(4, 14), 2);
+        fs::write(source.path().join("new"), "bbbb").unwrap();
+        fs::rename(source.path().join("new"), source.path().join(name(8))).unwrap();
+
+        assert!(log.extend(4, 12).unwrap());
+        log.finish().unwrap();
+        assert_eq!((log.linked_bytes(), log.copied_starts()), (4, vec![8]));
+        assert_eq!(segments(&backup.path().join(DIRECTORY)).unwrap(), [4, 8]);
+        let content = |backup: &TempDir| fs::read_to_string(backup.path().join(name_in_backup(8))).unwrap();
+        assert_eq!([&earlier, &backup].map(content), ["aaaa", "bbbb"]);
     }
 
     #[test]

@@ -6,14 +6,19 @@
 //! command began and has not expired since, and no file in it refers to a later position than the end of its log.
 
 mod copy;
+mod links;
 mod log_copy;
 mod partial;
 mod room;
+mod series;
 mod small_files;
 mod source;
+mod sources;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::Path;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -24,7 +29,9 @@ use protocol::json::Json;
 use self::copy::FileCopy;
 use self::log_copy::LogCopy;
 use self::partial::{create_partial, partial_of, take_partial};
+use self::series::Series;
 use self::source::{Source, is_local};
+use self::sources::Sources;
 use crate::broker_options::{find, is_address};
 use crate::call::{Call, Command};
 use crate::options::Opt;
@@ -35,11 +42,26 @@ pub(crate) const COMMAND: Command = Command {
     name: "backup",
     about: "Copy the stores of the replicas and masters that run on this machine.",
     options: &[
-        Opt::value("b", "brokerAddr", "the store of this broker (name or address)").one_of(),
+        Opt::value(
+            "b",
+            "brokerAddr",
+            "the stores of these brokers (names or addresses, separated by commas)",
+        )
+        .one_of(),
         Opt::value("c", "clusterName", "a store of every broker name of this cluster")
             .one_of()
             .or_only_cluster(),
         Opt::value("d", "directory", "gets a new directory for each broker name").required(),
+        Opt::value(
+            "",
+            "keep",
+            "write to a new, dated directory in -d, link unchanged segments, and keep so many backups",
+        ),
+        Opt::value(
+            "",
+            "linkDest",
+            "link unchanged segments from the backup that an earlier command wrote to this directory",
+        ),
         Opt::value("s", "store", "with -b: where this command sees the store [default: storePathRootDir]"),
         Opt::value("", "timeout", "seconds to wait for a replica to catch up [default: 60]"),
     ],
@@ -53,14 +75,46 @@ const REPAIRS_MAX: u32 = 3;
 /// An error names so many damaged positions.
 const NAMED_MAX: usize = 10;
 
+/// Where the backups of one command go.
+struct Destination<'a> {
+    directory: &'a Path,
+    series: Option<Series<'a>>,
+    link_dest: Option<&'a Path>,
+}
+
+/// A directory that has all files of a backup.
+struct Filled {
+    log_bytes: u64,
+    /// The part of them that earlier backups share.
+    linked_bytes: u64,
+    /// The content of `backup.json`.
+    description: Shown,
+    /// The positions at which the log is damaged.
+    damage: Vec<u64>,
+}
+
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let given = call.given;
-    ensure!(given.has("b") || !given.has("s"), "-s needs -b");
+    ensure!(
+        given.value("b").is_some_and(|names| !names.contains(',')) || !given.has("s"),
+        "-s needs -b with one broker"
+    );
     let (directory, store) = (Path::new(given.need("d")), given.value("s").map(Path::new));
     let timeout = Duration::from_secs(given.number::<u32>("timeout")?.unwrap_or(60).into());
+    let series = match given.number("keep")?.map(NonZeroUsize::new) {
+        Some(keep) => {
+            Some(Series::begin_run(directory, keep.context("--keep must be at least 1, got 0")?).await)
+        }
+        None => None,
+    };
+    let destination = Destination { directory, series, link_dest: given.value("linkDest").map(Path::new) };
     let mut failures = Vec::new();
     let brokers = brokers(&call).await?;
-    let is_repeated = begin(directory, &Vec::from_iter(brokers.iter().map(|(name, _)| name.as_str())));
+    let is_repeated = destination.series.is_none()
+        && begin(
+            directory,
+            &Vec::from_iter(brokers.iter().map(|(name, _)| name.as_str()).filter(|name| !is_address(name))),
+        );
     for (name, address) in brokers {
         if is_repeated && let Some(began) = time_of(&directory.join(&name)) {
             crate::complain(&format!(
@@ -69,31 +123,59 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
             continue;
         }
         let one = async {
-            let address = address.context("it has no running replica or master on this machine")?;
-            back_up(&Source::of(call.session, address, store, timeout).await?, directory).await
+            let source = Source::of(call.session, address?, store, timeout).await?;
+            anyhow::Ok((back_up(&source, &destination).await?, source))
         };
         // One failure keeps no other store from being copied.
-        match one.await {
-            Ok((text, shown)) => call.out.show(&text, shown).and_then(|()| call.out.flush())?,
-            Err(error) => failures.push(format!("no backup of {name}: {}", crate::sentence(&error))),
+        let ((mut text, mut shown), source) = match one.await {
+            Ok(made) => made,
+            Err(error) => {
+                failures.push(format!("no backup of {name}: {}", crate::sentence(&error)));
+                continue;
+            }
+        };
+        source.record_backup().await;
+        match destination.series.as_ref().map(|series| series.delete_surplus(&source)) {
+            Some(Ok(deleted)) => {
+                text.extend(
+                    deleted.iter().map(|path| format!("Deleted the older backup {}.\n", path.display())),
+                );
+                let listed =
+                    deleted.iter().map(|path| Shown::default().text("directory", &path.to_string_lossy()));
+                shown = shown.list("deleted", listed);
+            }
+            Some(Err(error)) => failures
+                .push(format!("{name} is backed up, but older backups remain: {}", crate::sentence(&error))),
+            None => {}
         }
+        call.out.show(&text, shown).and_then(|()| call.out.flush())?;
     }
     ensure!(failures.is_empty(), "{}", failures.join("; "));
     Ok(())
 }
 
 /// What the options name, each with its address on this machine.
-async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(String, Option<String>)>> {
+async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(String, anyhow::Result<String>)>> {
+    let absent = || anyhow!("it has no running replica or master on this machine");
     let on_this_machine = |broker: BrokerData| {
         let local = broker.broker_addrs.into_iter().filter(|(_, address)| is_local(address));
-        (broker.broker_name, local.min_by_key(|(id, _)| *id != MASTER_ID).map(|(_, address)| address))
+        (
+            broker.broker_name,
+            local.min_by_key(|(id, _)| *id != MASTER_ID).map(|(_, address)| address).ok_or_else(absent),
+        )
     };
-    match call.given.value("b") {
-        Some(address) if is_address(address) => {
-            return Ok(vec![(address.to_owned(), Some(address.to_owned()))]);
+    if let Some(names) = call.given.value("b") {
+        let mut brokers = Vec::new();
+        for name in names.split(',').map(str::trim) {
+            brokers.push(if is_address(name) {
+                (name.to_owned(), Ok(name.to_owned()))
+            } else {
+                find(call.session, name)
+                    .await
+                    .map_or_else(|error| (name.to_owned(), Err(error)), on_this_machine)
+            });
         }
-        Some(name) => return Ok(vec![on_this_machine(find(call.session, name).await?)]),
-        None => {}
+        return Ok(brokers);
     }
     let brokers = call.session.cluster(call.given.need("c")).await?.into_iter().map(on_this_machine);
     let lost = call
@@ -102,7 +184,7 @@ async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(String, Option<String>)
         .await?
         .into_iter()
         .filter(|(_, lost)| lost.cluster == call.given.need("c"));
-    Ok(brokers.chain(lost.map(|(name, _)| (name, None))).collect())
+    Ok(brokers.chain(lost.map(|(name, _)| (name, Err(absent())))).collect())
 }
 
 /// Returns whether an earlier command has left some of these names unfinished.
@@ -129,14 +211,21 @@ fn time_of(backup: &Path) -> Option<String> {
 }
 
 /// Makes the backup in a new directory, and returns what to show.
-async fn back_up(source: &Source<'_>, directory: &Path) -> anyhow::Result<(String, Shown)> {
-    let (target, partial) = (directory.join(&source.name), partial_of(directory, &source.name));
+async fn back_up(source: &Source<'_>, destination: &Destination<'_>) -> anyhow::Result<(String, Shown)> {
+    let Destination { directory, ref series, link_dest } = *destination;
+    let parent = series.as_ref().map_or(directory, |series| &series.run);
+    let target = parent.join(&source.name);
+    let partial = partial_of(directory, &source.name);
     ensure!(!target.exists(), "{} exists already: choose another directory", target.display());
     let was_unfinished = partial.exists();
     let _lock = take_partial(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
-    let copied = match fill(source, &partial).await {
-        Ok((bytes, description, damage)) if damage.is_empty() => Ok((bytes, description)),
-        Ok((.., damage)) => {
+    let mut earlier = Vec::from_iter(link_dest.map(|earlier| earlier.join(&source.name)));
+    if let Some(series) = series {
+        earlier.extend(series.earlier(source)?);
+    }
+    let copied = match fill(source, &partial, &earlier, series.is_some()).await {
+        Ok(filled) if filled.damage.is_empty() => Ok(filled),
+        Ok(Filled { damage, .. }) => {
             Err(keep_damaged(&partial, &directory.join(format!("{}.damaged", source.name)), &damage))
         }
         Err(error) => {
@@ -147,12 +236,19 @@ async fn back_up(source: &Source<'_>, directory: &Path) -> anyhow::Result<(Strin
     if copied.is_err() && was_unfinished {
         drop(create_partial(&partial));
     }
-    let (bytes, description) = copied?;
+    let Filled { log_bytes, linked_bytes, mut description, .. } = copied?;
+    fs::create_dir_all(parent)?;
     fs::rename(&partial, &target)?;
+    File::open(parent)?.sync_all()?;
     File::open(directory)?.sync_all()?;
     let kind =
         source.node.as_ref().map_or_else(|| "classic master".to_owned(), |node| format!("replica {node}"));
-    let text = format!("Backed up {} ({kind}) to {}: {bytes} bytes of log.\n", source.name, target.display());
+    let mut text =
+        format!("Backed up {} ({kind}) to {}: {log_bytes} bytes of log.\n", source.name, target.display());
+    if series.is_some() || link_dest.is_some() {
+        text += &format!("Linked {linked_bytes} of these bytes from earlier backups.\n");
+        description = description.value("linkedBytes", &i64::try_from(linked_bytes)?);
+    }
     Ok((text, description.text("directory", &target.to_string_lossy())))
 }
 
@@ -175,7 +271,7 @@ fn keep_damaged(partial: &Path, kept: &Path, damage: &[u64]) -> anyhow::Error {
 /// Checks the copied log, and has a replica repair what is damaged. Returns the positions that stay damaged.
 async fn verify(source: &Source<'_>, log: &mut LogCopy) -> anyhow::Result<Vec<u64>> {
     let mut left = Vec::new();
-    for segment in log.starts() {
+    for segment in log.copied_starts() {
         let mut damage = log.damage(segment)?;
         for _ in 0..REPAIRS_MAX {
             if damage.is_empty() {
@@ -193,13 +289,19 @@ async fn verify(source: &Source<'_>, log: &mut LogCopy) -> anyhow::Result<Vec<u6
     Ok(left)
 }
 
-/// Fills an empty directory. Returns the bytes of the log, the content of `backup.json`, and where the log is damaged.
-async fn fill(source: &Source<'_>, target: &Path) -> anyhow::Result<(u64, Shown, Vec<u64>)> {
+/// Fills an empty directory. Unchanged segments are linked from the `earlier` backups.
+async fn fill(
+    source: &Source<'_>,
+    target: &Path,
+    earlier: &[PathBuf],
+    is_of_series: bool,
+) -> anyhow::Result<Filled> {
     let start = log_copy::segments(&source.log_directory)?.first().copied().unwrap_or(0);
     let end = source.final_end(source.catch_up().await?).await?.unwrap_or(start);
-    room::check(source, target, end.saturating_sub(start) + small_files::bytes(&source.root)?)?;
-    let began = jiff::Timestamp::now();
     let mut log = LogCopy::new(&source.log_directory, target)?;
+    log.use_links(links::link_unchanged(source, earlier, target, end).await?);
+    room::check(source, target, log.bytes_to_copy(start, end) + small_files::bytes(&source.root)?)?;
+    let began = jiff::Timestamp::now();
     let mut files = copy_consistently(source, target, &mut log).await?;
     log.finish()?;
     let damage = verify(source, &mut log).await?;
@@ -220,10 +322,19 @@ async fn fill(source: &Source<'_>, target: &Path) -> anyhow::Result<(u64, Shown,
     // By these files a broker knows that running consumers may have read more than this store has.
     let marker = if source.node.is_some() { store_dir::mark::BACKUP } else { store_dir::mark::ORIGIN };
     files.push(FileCopy::write(target, marker, "restored\n".as_bytes())?);
-    files.extend(log.checksums());
+    // A restored broker goes on reporting the age of its backup.
+    files.push(FileCopy::write(
+        target,
+        store_dir::mark::LAST_BACKUP,
+        format!("{}\n", began.as_millisecond()).as_bytes(),
+    )?);
+    let segments = if damage.is_empty() { log.complete().clone() } else { BTreeMap::new() };
+    let sources = Sources { format: sources::FORMAT, owner: source.owner.clone(), is_of_series, segments };
+    files.push(FileCopy::write(target, sources::FILE, serde_json::to_vec(&sources)?.as_slice())?);
+    files.extend(log.complete().values().map(|segment| segment.checksum_line.clone()));
     FileCopy::write(target, "SHA256SUMS", files.concat().as_bytes())?;
     copy::sync_directories(target)?;
-    Ok((end - start, description, damage))
+    Ok(Filled { log_bytes: end - start, linked_bytes: log.linked_bytes(), description, damage })
 }
 
 /// Copies the small files of one moment, and then the log from that moment's start to a later end. Returns the checksum lines of the
@@ -242,7 +353,7 @@ async fn copy_consistently(
             continue;
         }
         // The log may have grown since the first check.
-        room::check(source, target, end.saturating_sub(start.max(log.range().1)))?;
+        room::check(source, target, log.bytes_to_copy(start, end))?;
         let mut copied = start.max(log.range().1);
         while copied < end && source.reserve_bulk_read().await {
             log.extend(start, end.min(copied + BULK_READ_BYTES as u64))?;

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use daemon::Properties;
+use futures_util::future::join_all;
 use net::{Network, Resolver};
 use protocol::body::{KVTable, RaftStatusBody};
 use protocol::header::ViewMessageRequestHeader;
-use protocol::{RemotingCommand, RequestCode};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use tokio::time::{Instant, sleep};
 
 use crate::session::Session;
@@ -24,6 +25,9 @@ pub(super) struct Source<'a> {
     /// The broker name.
     pub name: String,
     pub cluster: String,
+    /// The cluster, with the id of the Raft group or the path of a master's store. A group that is founded anew has another id, so its
+    /// backups do not displace those of the lost one.
+    pub owner: String,
     /// The replica's id; `None` for a classic master.
     pub node: Option<String>,
     pub root: PathBuf,
@@ -90,7 +94,44 @@ impl<'a> Source<'a> {
             setting("cleanFileForciblyEnable")? == "true" && deleting.percent < refusing.percent;
         let disk_limit = if deletes_first { deleting } else { refusing };
         let cluster = setting("brokerClusterName")?.to_owned();
-        Ok(Self { session, address, timeout, name, cluster, node, root, log_directory, disk_limit })
+        let owner = if is_replica {
+            let status: RaftStatusBody =
+                session.body_of(&address, RemotingCommand::request(RequestCode::RaftStatus)).await?;
+            format!("{cluster} {}", status.group_id)
+        } else {
+            format!("{cluster} {}", configured.display())
+        };
+        Ok(Self { session, address, timeout, name, cluster, owner, node, root, log_directory, disk_limit })
+    }
+
+    /// Reports a complete backup for the metric of its age. The other replicas record it too, because the loss of this machine ends
+    /// the backups. A failure is only a warning.
+    pub async fn record_backup(&self) {
+        let request = || RemotingCommand::request(RequestCode::RecordBackup);
+        if self.node.is_some()
+            && let Ok(status) = self.status(&self.address).await
+        {
+            let others = status
+                .peers
+                .iter()
+                .filter(|peer| peer.node != status.node && !peer.broker_address.is_empty());
+            join_all(others.map(|peer| self.session.exchange(&peer.broker_address, request()))).await;
+        }
+        let response = self.session.exchange(&self.address, request()).await;
+        // A user who may only read can still make backups.
+        drop(self.session.take_denial());
+        let reason = match response {
+            Ok(response) => match response.response_code() {
+                // Releases up to 0.7.0 have no such metric.
+                Some(ResponseCode::Success | ResponseCode::RequestCodeNotSupported) => return,
+                _ => response.remark.unwrap_or_default(),
+            },
+            Err(error) => error.to_string(),
+        };
+        crate::complain(&format!(
+            "the backup of {} is complete, but rocketmq_backup_age_seconds does not count it: {reason}\n",
+            self.name
+        ));
     }
 
     /// Has the broker read its log at a position: a replica then repairs damage there, and responds afterwards.

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod backup;
+mod backup_series;
 mod changes;
 mod denials;
 mod doctor;

@@ -63,6 +63,10 @@ fn a_backup_of_an_incomplete_replica_fails_and_names_a_complete_one_and_an_expor
     assert!(refused.errors.contains(&format!("n0 ({complete})")), "{refused:?}");
     assert!(!terminal.directory.path().join("copy/a").exists());
     terminal.succeed(&format!("backup -b {complete} -d copy"), b"");
+    assert!(
+        terminal.directory.path().join("n1/last-backup").exists(),
+        "the other replicas record the backup"
+    );
     assert!(terminal.succeed(&format!("tail kept -e -b {full}"), b"").starts_with("oldest\n"));
     disk.set_capacity(None);
 }
