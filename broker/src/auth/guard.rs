@@ -183,6 +183,8 @@ impl AuthGuard {
             return Ok(());
         }
         let user = self.user(tables, name.ok_or(AuthError::NoUser)?)?;
+        // A request in `authenticationWhitelist` has skipped the check above.
+        user.check_enabled()?;
         if user.is_super() {
             return Ok(());
         }

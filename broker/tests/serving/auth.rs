@@ -31,6 +31,15 @@ pub async fn create_user(admin: &Client, name: &str, password: &str) {
     assert_eq!(answer.code, 0, "{:?}", answer.remark);
 }
 
+/// Changes the fields of a user that are given, and returns the response.
+pub async fn update_user(admin: &Client, name: &str, change: UserInfo) -> RemotingCommand {
+    let header = UserRequestHeader { username: Some(name.into()) };
+    let request = RemotingCommand::request_with(RequestCode::AuthUpdateUser, &header);
+    let response = admin.call(request.with_body(change.encode())).await;
+    assert_eq!(response.code, 0, "{:?}", response.remark);
+    response
+}
+
 /// Allows one action, or several that are separated by commas.
 pub async fn allow(admin: &Client, user: &str, resource: &str, actions: &str) {
     let entry = PolicyEntryInfo {
@@ -157,4 +166,19 @@ async fn closed_administration_leaves_replicas_their_questions_to_each_other() {
     assert_eq!(client.call(RemotingCommand::request(RequestCode::GetAllProducerInfo)).await.code, 16);
     assert_eq!(client.call(of_replica(RequestCode::UpdateBrokerConfig)).await.code, 16);
     trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disabled_user_is_refused_where_no_signature_is_needed() {
+    let directory = Arc::new(TempDir::new().expect("a directory"));
+    let served = start_in(&directory, &[&KEYS[..], &[("authenticationWhitelist", "10,310")]].concat()).await;
+    let admin = Client::signed(&served.address, "admin", "admin-secret");
+    create_user(&admin, "bob", "bob-secret").await;
+    allow(&admin, "bob", "Topic:TopicA", "Pub").await;
+    let bob = Client::signed(&served.address, "bob", "unchecked");
+    assert_eq!(sent_by(&bob, "TopicA").await.0, 0);
+    update_user(&admin, "bob", UserInfo { user_status: Some("disable".to_owned()), ..UserInfo::default() })
+        .await;
+    assert_eq!(sent_by(&bob, "TopicA").await, (16, "User:bob is disabled.".to_owned()));
+    served.stop().await;
 }

@@ -1,7 +1,7 @@
 //! Authentication and authorization: signatures, users and policies of RocketMQ 5, accounts of RocketMQ 4.
 //!
-//! Pure functions over values, without sockets, files or clocks. Decisions are RocketMQ's, 5.3.3 for policies and 4.9.7 for
-//! accounts, even where its source surprises; `interop` compares both with RocketMQ itself. Always true: secrets are compared
+//! Pure functions over values, without sockets, files or clocks. Decisions are RocketMQ's, 5.5.0 for policies and 4.9.7 for
+//! accounts; `interop` compares both with RocketMQ itself. Always true: secrets are compared
 //! in constant time, and no error and no `Debug` shows one.
 
 mod account_changes;

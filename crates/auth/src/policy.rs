@@ -1,9 +1,8 @@
-//! Policies of RocketMQ 5 and their decisions. Source: RocketMQ 5.3.3 `AclAuthorizationHandler`, `Acl`, `Policy`, `AclConverter`.
+//! Policies of RocketMQ 5 and their decisions. Source: RocketMQ 5.5.0 `AclAuthorizationHandler`, `Acl`, `Policy`, `AclConverter`.
 //!
-//! Always true: the user's own policies (`Custom`) have precedence over its defaults. Of the entries that match, the one counts
-//! that RocketMQ's sort puts first; for its surprising order see `precedes`.
+//! Always true: the user's own policies (`Custom`) have precedence over its defaults. Of the entries that match, the one with the
+//! narrowest resource decides. The order in which they were written does not matter.
 
-use std::cmp::Ordering;
 use std::net::IpAddr;
 
 use protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo};
@@ -12,7 +11,7 @@ use crate::action::{Action, Actions};
 use crate::error::AuthError;
 use crate::hosts::HostRange;
 use crate::requested::Requested;
-use crate::resource::{Resource, ResourcePattern, ResourceType};
+use crate::resource::Resource;
 
 /// The decision of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -197,66 +196,12 @@ impl Acl {
         [PolicyType::Custom, PolicyType::Default].into_iter().find_map(|kind| {
             let policy = self.policies.iter().find(|policy| policy.kind == kind)?;
             let matching = policy.entries.iter().filter(|entry| entry.matches(requested, host));
-            first(matching.collect()).map(|entry| entry.decision)
+            // Of two entries for the same resource, the one that denies decides.
+            let deciding =
+                matching.max_by_key(|entry| (entry.resource.specificity(), entry.decision == Decision::Deny));
+            deciding.map(|entry| entry.decision)
         })
     }
-}
-
-/// RocketMQ's order of two matching entries. An entry for all resources comes last; of two prefixes the shorter comes first. A
-/// name or a prefix comes before any other pattern, whichever of the two is compared first, so that their order in the policy
-/// decides between them. Of equal entries, one that denies comes last.
-fn precedes(one: &PolicyEntry, other: &PolicyEntry) -> Ordering {
-    let (a, b) = (&one.resource, &other.resource);
-    let by_resource = if a.kind != b.kind {
-        match (a.kind == ResourceType::Any, b.kind == ResourceType::Any) {
-            (_, true) => Ordering::Less,
-            (true, false) => Ordering::Greater,
-            _ => Ordering::Equal,
-        }
-    } else if a.pattern == b.pattern {
-        if a.pattern == ResourcePattern::Prefixed { a.name.len().cmp(&b.name.len()) } else { Ordering::Equal }
-    } else if a.pattern == ResourcePattern::Any {
-        Ordering::Equal
-    } else {
-        Ordering::Less
-    };
-    let by_decision = match (one.decision, other.decision) {
-        (Decision::Deny, _) => Ordering::Greater,
-        (_, Decision::Deny) => Ordering::Less,
-        _ => Ordering::Equal,
-    };
-    by_resource.then(by_decision)
-}
-
-/// The entry that Java's sort puts first. `precedes` contradicts itself, so the same answer takes the same comparisons: those of
-/// `java.util.TimSort` for fewer than 32 elements, an ascending run and then a binary insertion of each element that is left.
-fn first(mut entries: Vec<&PolicyEntry>) -> Option<&PolicyEntry> {
-    let is_less = |a: &PolicyEntry, b: &PolicyEntry| precedes(a, b) == Ordering::Less;
-    let mut run = entries.len().min(2);
-    if run == 2 {
-        let descends = is_less(entries[1], entries[0]);
-        while run < entries.len() && is_less(entries[run], entries[run - 1]) == descends {
-            run += 1;
-        }
-        if descends {
-            entries[..run].reverse();
-        }
-    }
-    for at in run..entries.len() {
-        let place = place_of(entries[at], &entries[..at]);
-        entries[place..=at].rotate_right(1);
-    }
-    entries.first().copied()
-}
-
-/// The entry's place among sorted ones: Java's search, step by step.
-fn place_of(entry: &PolicyEntry, sorted: &[&PolicyEntry]) -> usize {
-    let (mut left, mut right) = (0, sorted.len());
-    while left < right {
-        let middle = usize::midpoint(left, right);
-        if precedes(entry, sorted[middle]) == Ordering::Less { right = middle } else { left = middle + 1 }
-    }
-    left
 }
 
 #[cfg(test)]
@@ -264,6 +209,7 @@ mod tests {
     use std::borrow::Cow;
 
     use super::*;
+    use crate::resource::ResourceType;
 
     /// `resource actions [hosts] decision`
     fn acl(policies: &[(&str, &[&str])]) -> Acl {
@@ -292,7 +238,7 @@ mod tests {
         acl.decide(&requested, "10.0.0.1".parse().unwrap())
     }
 
-    /// `interop` runs the same table against a broker of RocketMQ 5.3.3 (row "acl").
+    /// `interop` compares random policies with a broker of RocketMQ 5.5.0 (row "acl").
     #[test]
     fn policies_decide_as_rocketmqs_do() {
         use Action::{Pub, Sub};
@@ -303,14 +249,8 @@ mod tests {
             (&["Topic:a Pub Allow"], "ab", Pub, None),
             (&["Topic:a All Allow"], "a", Sub, Some(Allow)),
             (&["Group:a All Allow"], "a", Sub, None),
-            (&["* All Allow", "Topic:a Pub Deny"], "a", Pub, Some(Deny)),
-            (&["Topic:a Pub Deny", "* All Allow"], "a", Pub, Some(Deny)),
-            (&["Topic:a* Pub Deny", "Topic:ab* Pub Allow"], "abc", Pub, Some(Deny)),
-            (&["Topic:ab* Pub Allow", "Topic:a* Pub Deny"], "abc", Pub, Some(Deny)),
-            (&["Topic:* Pub Deny", "Topic:a Pub Allow"], "a", Pub, Some(Allow)),
-            // Between a name and a prefix, the later one wins.
-            (&["Topic:a* Pub Deny", "Topic:a Pub Allow"], "a", Pub, Some(Allow)),
-            (&["Topic:a Pub Allow", "Topic:a* Pub Deny"], "a", Pub, Some(Deny)),
+            (&["Topic:a Pub Allow", "Topic:a All Deny"], "a", Pub, Some(Deny)),
+            (&["Topic:a All Deny", "Topic:a Pub Allow"], "a", Pub, Some(Deny)),
             (&["Topic:a Pub 10.0.0.0/8 Allow"], "a", Pub, Some(Allow)),
             (&["Topic:a Pub 11.0.0.0/8 Allow"], "a", Pub, None),
         ];
@@ -320,6 +260,23 @@ mod tests {
                 *expected,
                 "{entries:?} {topic}"
             );
+        }
+    }
+
+    #[test]
+    fn the_narrower_entry_decides_in_whichever_order_they_were_written() {
+        let narrowest_first = ["Topic:abc", "Topic:abc*", "Topic:a*", "Topic:*", "*"];
+        for (at, narrow) in narrowest_first.iter().enumerate() {
+            for wide in &narrowest_first[at + 1..] {
+                for (decision, opposite) in [(Decision::Allow, "Deny"), (Decision::Deny, "Allow")] {
+                    let narrow = format!("{narrow} Pub {}", decision.name());
+                    let wide = format!("{wide} Pub {opposite}");
+                    for entries in [[&*narrow, &*wide], [&*wide, &*narrow]] {
+                        let decided = decide(&acl(&[("Custom", &entries)]), "abc", Action::Pub);
+                        assert_eq!(decided, Some(decision), "{entries:?}");
+                    }
+                }
+            }
         }
     }
 

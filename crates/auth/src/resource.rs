@@ -53,6 +53,15 @@ pub enum ResourcePattern {
     Prefixed,
 }
 
+/// How narrow a resource is, from the widest to the narrowest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Specificity {
+    Everything,
+    AllOfType,
+    Prefix { length: usize },
+    Name,
+}
+
 /// A resource of a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
@@ -82,6 +91,15 @@ impl Resource {
             _ => (name, ResourcePattern::Literal),
         };
         Some(Self { kind, name: name.to_owned(), pattern })
+    }
+
+    pub(crate) fn specificity(&self) -> Specificity {
+        match self.pattern {
+            _ if self.kind == ResourceType::Any => Specificity::Everything,
+            ResourcePattern::Any => Specificity::AllOfType,
+            ResourcePattern::Prefixed => Specificity::Prefix { length: self.name.len() },
+            ResourcePattern::Literal => Specificity::Name,
+        }
     }
 
     /// Whether this resource covers the one with this name.

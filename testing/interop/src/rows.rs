@@ -477,7 +477,7 @@ fn acl_rows() -> Vec<Row> {
         Row::new(format!("acl: signed, {name}, client {client}"), client, Plan::Signed { mode })
     };
     vec![
-        decide("5.3.3", "5.5.0"),
+        decide("5.5.0", "5.5.0"),
         decide("4.9.7", "4.9.8"),
         signed("single", Mode::Single, "5.5.0"),
         signed("single", Mode::Single, "4.9.8"),

@@ -77,7 +77,7 @@ public final class Compare {
     private Asked asked(boolean users) {
         String topic = pick(TOPICS);
         String group = pick(GROUPS);
-        // What RocketMQ 4.9.7 asks permission for, and then what only 5.3.3 does.
+        // What RocketMQ 4.9.7 asks permission for, and then what only 5.5.0 does.
         int[] both = {310, 11, 12, 34, 35, 38, 15, 36, 25, 215};
         int[] more = {14, 17, 30, 351, 352, 202, 207, 208, 315, 328, 41, 29, 300};
         int kind = random.nextInt(users ? both.length + more.length : both.length);
