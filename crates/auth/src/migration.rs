@@ -1,6 +1,10 @@
-//! An account of RocketMQ 4 as a user of RocketMQ 5 with policies. Source: RocketMQ 5.3.3 `AuthMigrator`.
+//! An account of RocketMQ 4 as a user of RocketMQ 5 with policies.
+//!
+//! Always true: a user who is no administrator may send and consume exactly where its account could. RocketMQ's `AuthMigrator`
+//! only copies the words `PUB` and `SUB`, which mean something else in a policy.
 
 use protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo};
+use protocol::topic;
 
 use crate::plain::{Account, Right};
 
@@ -14,72 +18,106 @@ impl Account {
             user_type: Some(if config.admin { "Super" } else { "Normal" }.to_owned()),
             user_status: None,
         };
-        let lists = [("Topic", &config.topic_perms), ("Group", &config.group_perms)];
-        let custom = lists.iter().flat_map(|(kind, lines)| {
-            let lines = lines.iter().flatten().filter_map(|line| line.split_once('='));
-            lines.map(move |(name, right)| entry(format!("{kind}:{}", name.trim()), right))
-        });
-        let defaults = [("Topic:*", &config.default_topic_perm), ("Group:*", &config.default_group_perm)];
-        let default = defaults.iter().filter_map(|(resource, right)| {
-            let right = right.as_deref().filter(|right| !right.trim().is_empty())?;
-            Some(entry((*resource).to_owned(), right))
-        });
-        let policies = [("Custom", custom.collect::<Vec<_>>()), ("Default", default.collect())];
-        let policies: Vec<PolicyInfo> = policies
-            .into_iter()
-            .filter(|(_, entries)| !entries.is_empty())
-            .map(|(kind, entries)| PolicyInfo { entries, policy_type: Some(kind.to_owned()) })
-            .collect();
+        let policies = self.policies();
         let acl = (!policies.is_empty()).then_some(AclInfo { policies, subject: None });
         (user, acl)
     }
+
+    fn policies(&self) -> Vec<PolicyInfo> {
+        let config = self.config();
+        let topic_default = default_right(config.default_topic_perm.as_deref());
+        let group_default = default_right(config.default_group_perm.as_deref());
+        let mut topics = self.topics.clone();
+        if !config.admin {
+            // Every account may send its traces.
+            topics.entry(topic::TRACE.to_owned()).or_insert(topic_default.unwrap_or_default()).publishes =
+                true;
+        }
+        let mut custom = Vec::new();
+        let mut defaults = Vec::new();
+        for (kind, named, default) in
+            [("Topic", &topics, topic_default), ("Group", &self.groups, group_default)]
+        {
+            defaults.extend(default.map(|right| entry(kind, "*", right)));
+            // In an account, a name with `*` matches nothing. In a policy it would be a prefix.
+            for (name, &right) in named.iter().filter(|(name, _)| !name.contains('*')) {
+                custom.push(entry(kind, name, right));
+                // An account's right replaces its default. An `Allow` leaves the other actions to the defaults.
+                if right != Right::default() && default.is_some_and(|default| allows_more(default, right)) {
+                    defaults.push(entry(kind, name, Right::default()));
+                }
+            }
+        }
+        [("Custom", custom), ("Default", defaults)]
+            .into_iter()
+            .filter(|(_, entries)| !entries.is_empty())
+            .map(|(kind, entries)| PolicyInfo { entries, policy_type: Some(kind.to_owned()) })
+            .collect()
+    }
 }
 
-/// An invalid permission denies everything. RocketMQ allows everything then.
-fn entry(resource: String, text: &str) -> PolicyEntryInfo {
-    let Right { publishes, subscribes } = Right::parse(text);
-    let actions: Vec<&str> = [(publishes, "Pub"), (subscribes, "Sub")]
-        .iter()
-        .filter(|(has, _)| *has)
-        .map(|(_, name)| *name)
-        .collect();
-    let (actions, decision) = if actions.is_empty() { (vec!["All"], "Deny") } else { (actions, "Allow") };
+fn default_right(text: Option<&str>) -> Option<Right> {
+    text.filter(|text| !text.trim().is_empty()).map(Right::parse)
+}
+
+fn allows_more(right: Right, than: Right) -> bool {
+    (right.publishes && !than.publishes) || (right.subscribes && !than.subscribes)
+}
+
+/// A consumer needs `Get` to ask where a queue begins and ends. `Get` also shows messages, so `PUB` does not include it.
+fn entry(kind: &str, name: &str, right: Right) -> PolicyEntryInfo {
+    let (actions, decision): (&[&str], _) = match (right.publishes, right.subscribes) {
+        (true, true) => (&["Pub", "Sub", "Get"], "Allow"),
+        (true, false) => (&["Pub"], "Allow"),
+        (false, true) => (&["Sub", "Get"], "Allow"),
+        (false, false) => (&["All"], "Deny"),
+    };
     PolicyEntryInfo {
-        actions: actions.into_iter().map(str::to_owned).collect(),
+        actions: actions.iter().map(|action| (*action).to_owned()).collect(),
         decision: Some(decision.to_owned()),
-        resource: Some(resource),
+        resource: Some(format!("{kind}:{name}")),
         source_ips: None,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::policy::Acl;
-    use crate::{PlainAcl, User};
+    use super::*;
+    use crate::{Acl, Action, Actions, Decision, PlainAcl, User, topic_requested};
+
+    const ACCOUNT: &str = "accounts:\n- accessKey: RocketMQ\n  secretKey: 12345678\n";
 
     #[test]
-    fn accounts_become_users_who_may_do_the_same() {
-        let text = "accounts:\n- accessKey: RocketMQ\n  secretKey: 12345678\n  defaultTopicPerm: DENY\n  defaultGroupPerm: SUB\n  \
-                    topicPerms: [topicB=PUB|SUB, topicC=SUB]\n- accessKey: rocketmq2\n  secretKey: 12345678\n  admin: true\n";
-        let acl = PlainAcl::parse(text).unwrap();
-        let mut users = acl.accounts().map(|account| account.as_user());
-        let (user, policies) = users.next().unwrap();
-        let policies = Acl::read(&policies.unwrap()).unwrap();
-        assert!(!User::create(user).unwrap().is_super());
-        let entries = policies.policies.iter().flat_map(|policy| &policy.entries);
-        let shown: Vec<String> = entries
-            .map(|entry| format!("{} {:?} {:?}", entry.resource, entry.actions, entry.decision))
-            .collect();
-        assert_eq!(
-            shown,
-            [
-                "Topic:topicB [Pub, Sub] Allow",
-                "Topic:topicC [Sub] Allow",
-                "Topic:* [All] Deny",
-                "Group:* [Sub] Allow"
-            ]
-        );
-        let (user, policies) = users.next().unwrap();
-        assert!(User::create(user).unwrap().is_super() && policies.is_none());
+    fn a_user_sends_and_consumes_exactly_where_its_account_could() {
+        let host = [10, 0, 0, 1].into();
+        let rights = ["DENY", "PUB", "SUB", "PUB|SUB", "nonsense"];
+        for (default, named) in rights.iter().flat_map(|default| rights.map(|named| (default, named))) {
+            let text = format!(
+                "{ACCOUNT}  defaultTopicPerm: {default}\n  defaultGroupPerm: {default}\n  groupPerms: [g={named}]\n  \
+                 topicPerms: [a=DENY, a={named}, 'b*={named}', '%RETRY%h={named}']\n"
+            );
+            let accounts = PlainAcl::parse(&text).unwrap();
+            let (user, acl) = accounts.accounts().next().unwrap().as_user();
+            assert!(!User::create(user).unwrap().is_super());
+            let acl = Acl::read(&acl.unwrap()).unwrap();
+            // A retry topic stands for its consumer group.
+            for name in ["a", "b", topic::TRACE, "%RETRY%g", "%RETRY%h", "%RETRY%other"] {
+                let wanted = |action| topic_requested(name, Actions::of(&[action]));
+                let could = |action| accounts.check_resource("RocketMQ", &wanted(action), host).is_ok();
+                let can = |action| acl.decide(&wanted(action), host) == Some(Decision::Allow);
+                assert_eq!(
+                    [Action::Pub, Action::Sub, Action::Get].map(can),
+                    [Action::Pub, Action::Sub, Action::Sub].map(could),
+                    "{name} in {text}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn an_administrator_becomes_a_super_user() {
+        let accounts = PlainAcl::parse(&format!("{ACCOUNT}  admin: true\n")).unwrap();
+        let (user, acl) = accounts.accounts().next().unwrap().as_user();
+        assert!(User::create(user).unwrap().is_super() && acl.is_none());
     }
 }

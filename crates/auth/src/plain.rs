@@ -57,8 +57,8 @@ pub struct Account {
     config: PlainAccessConfig,
     key: SigningKey,
     hosts: HostPattern,
-    topics: BTreeMap<String, Right>,
-    groups: BTreeMap<String, Right>,
+    pub(crate) topics: BTreeMap<String, Right>,
+    pub(crate) groups: BTreeMap<String, Right>,
 }
 
 impl Account {
