@@ -1,6 +1,6 @@
 //! Settings whose values are words.
 
-/// Declares an enum whose values are configuration words.
+/// Declares an enum whose values are configuration words. A word in lower case, such as `true`, is accepted in any case.
 ///
 /// ```
 /// daemon::setting_words! {
@@ -35,10 +35,11 @@ macro_rules! setting_words {
                 [$($word),+].join(" or ")
             }
             fn parse(text: &str) -> ::std::option::Option<Self> {
-                match text {
+                let exactly = |text: &str| match text {
                     $($word => Some(Self::$variant),)+
                     _ => None,
-                }
+                };
+                exactly(text).or_else(|| exactly(&text.to_ascii_lowercase()))
             }
             fn print(&self) -> ::std::string::String {
                 match self {

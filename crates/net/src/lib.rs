@@ -22,5 +22,5 @@ pub use proxy::{Peer, ProxiedReader, ProxiedStream, ProxyRules, TrustedProxies};
 pub use stream::{ReadHalf, Stream, WriteHalf};
 pub use tls::{
     ClientCertificates, ClientTls, Expiry, Identity, ServerTls, Tls, TlsError, TlsMode, TlsReader, TlsStream,
-    TlsWriter, Trust, TrustedCertificates,
+    TlsWriter, Trust, TrustedCertificates, name_signature_algorithm,
 };

@@ -122,7 +122,7 @@ impl Http {
         let stream: Box<dyn Stream> = if route.is_tls {
             let tls = self.tls.as_ref().ok_or_else(|| io::Error::other("no root certificates"))?;
             let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-            Box::new(tls.connect(name, socket).await?)
+            Box::new(tls.connect(name, socket).await.map_err(net::name_signature_algorithm)?)
         } else {
             Box::new(socket)
         };

@@ -156,6 +156,15 @@ mod tests {
     }
 
     #[test]
+    fn words_are_accepted_in_any_case() {
+        assert!(keys("tls.enable=TRUE").is_client());
+        assert_eq!(
+            keys("tls.enable=False\ntls.server.mode=ENFORCING\ntls.server.need.client.auth=REQUIRE"),
+            keys("tls.enable=false\ntls.server.mode=enforcing\ntls.server.need.client.auth=require")
+        );
+    }
+
+    #[test]
     fn what_is_missing_is_named() {
         let wrong =
             |text: &str| -> Vec<String> { keys(text).wrong().into_iter().map(|wrong| wrong.key).collect() };

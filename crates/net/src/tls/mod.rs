@@ -4,6 +4,7 @@
 //! difference: a connection has the same two halves. [`ServerTls`] and [`ClientTls`] hold the certificates, and take new ones
 //! while connections are open. rustls does the cryptography and no I/O; this folder moves its bytes.
 
+mod algorithm_names;
 mod client;
 mod error;
 mod expiry;
@@ -19,6 +20,7 @@ mod stream;
 mod trust;
 mod writer;
 
+pub use algorithm_names::name_signature_algorithm;
 pub use client::ClientTls;
 pub use error::TlsError;
 pub use expiry::Expiry;

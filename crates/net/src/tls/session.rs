@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rustls::{Connection, HandshakeKind};
 use tokio::io::ReadBuf;
 
+use super::algorithm_names::name_signature_algorithm;
 use crate::stream::WriteHalf;
 
 /// The phase of a connection.
@@ -182,7 +183,9 @@ fn feed(connection: &mut Connection, encrypted: &mut BytesMut) -> io::Result<()>
     }
     encrypted.advance(taken);
     let processed = connection.process_new_packets();
-    processed.map(drop).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    processed
+        .map(drop)
+        .map_err(|error| name_signature_algorithm(io::Error::new(io::ErrorKind::InvalidData, error)))
 }
 
 /// Moves decrypted bytes; `true` when the peer has closed and everything was read.

@@ -461,3 +461,27 @@ fn a_certificate_expires_with_the_first_of_its_own_chain() {
         assert_eq!(expiry, Some(Expiry { at, is_of_authority: own != 2030 }));
     }
 }
+
+#[tokio::test]
+async fn an_unsupported_signature_algorithm_is_named() {
+    // The object identifiers of ECDSA with SHA-2 begin so. The next byte selects the hash.
+    const ALGORITHM: [u8; 7] = [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3];
+    let authority = Authority::new();
+    for (hash, name) in [(1, "ECDSA with SHA-224"), (9, "OID 1.2.840.10045.4.3.9")] {
+        let mut certified = (*authority.identity(|_| {}).0).clone();
+        let mut bytes = certified.cert[0].to_vec();
+        let positions = Vec::from_iter((0..bytes.len()).filter(|at| bytes[*at..].starts_with(&ALGORITHM)));
+        assert_eq!(positions.len(), 2, "a certificate names its algorithm twice");
+        for at in positions {
+            bytes[at + ALGORITHM.len()] = hash;
+        }
+        certified.cert[0] = bytes.into();
+        let network = memory();
+        let tls = server(TlsMode::Enforcing, &Identity(certified.into()), &ClientCertificates::NotAsked);
+        let (listener, address) = listen(&network, tls);
+        echo(listener);
+        let connected = connect(&network, client(Trust::SignedBy(authority.trusted()), None), &address).await;
+        let error = connected.map(drop).unwrap_err().to_string();
+        assert!(error.contains(&format!("unsupported signature algorithm, {name}:")), "{error}");
+    }
+}
