@@ -222,6 +222,8 @@ pub enum BrokerError {
     AccountFile { path: PathBuf, reason: String },
     #[error("{reason}")]
     AuthRequest { reason: &'static str },
+    #[error("user {user} is not deleted, because {source_key} would create it again. {remedy}")]
+    UserConfigured { user: String, source_key: String, remedy: &'static str },
 
     // starting
     #[error(transparent)]
@@ -383,6 +385,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::Account(_)
             | BrokerError::AccountFile { .. }
             | BrokerError::AuthRequest { .. }
+            | BrokerError::UserConfigured { .. }
             | BrokerError::Daemon(_)
             | BrokerError::Disk(_)
             | BrokerError::MappingFile { .. }

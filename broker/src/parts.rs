@@ -18,7 +18,9 @@ use runtime::{Pool, PoolLimits, Runtime};
 use store::{Hooks, MessageStore, StoreError};
 use store_dir::{OwnedStore, Purpose, StoreDir, Usage};
 
-use crate::auth::{AccountFiles, AuthFeature, AuthGuard, GuardParts, PolicyTable, UserTable};
+use crate::auth::{
+    AccountFiles, AuthFeature, AuthGuard, ConfiguredUsers, GuardParts, PolicyTable, UserTable,
+};
 use crate::callbacks::{Arrivals, BrokerOwner};
 use crate::client::{Clients, OrderLocks, RelayedClients};
 use crate::clock_advance::ClockAdvance;
@@ -116,6 +118,8 @@ pub struct BrokerParts {
     pub(crate) policies: Arc<PolicyTable>,
     /// Accounts of RocketMQ 4, if they are enabled.
     pub(crate) accounts: Option<Arc<AccountFiles>>,
+    /// The users that the files name.
+    pub(crate) configured_users: Arc<ConfiguredUsers>,
     /// Checks each request first.
     pub(crate) guard: Option<Arc<AuthGuard>>,
     /// Waiting pulls, and what wakes them.
@@ -204,6 +208,8 @@ impl BrokerParts {
         } else {
             None
         };
+        let configured_users =
+            Arc::new(ConfiguredUsers::new(&config.auth, config_file.as_deref(), accounts.clone()));
         let registration = Arc::new(RegistrationBarrier::new(&config.name_servers()));
         let workers = pool(&runtime, "worker", WORKER_THREADS, WAITING_MAX)?;
         let cold_reads = pool(&runtime, "cold-read", keys.cold_read_threads, keys.cold_reads_max)?;
@@ -233,8 +239,7 @@ impl BrokerParts {
             Arc::new(AuthFeature {
                 users: Arc::clone(&users),
                 policies: Arc::clone(&policies),
-                accounts: accounts.clone(),
-                config: Arc::clone(&config),
+                configured: Arc::clone(&configured_users),
             }),
         ]);
         let mut tables: Vec<Arc<dyn Table>> = vec![
@@ -380,6 +385,7 @@ impl BrokerParts {
             users,
             policies,
             accounts,
+            configured_users,
             guard,
             long_polling,
             pop,

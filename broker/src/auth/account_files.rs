@@ -76,11 +76,16 @@ impl AccountFiles {
                     () = there.runtime.grid().sleep(PERIOD) => {}
                 }
                 let looking = Arc::clone(&there);
-                if let Err(error) = there.runtime.blocking(move || looking.look()).await {
-                    tracing::error!(target: "audit", %error, "failed to reload the accounts; keeping the previous ones");
-                }
+                there.runtime.blocking(move || looking.reload()).await;
             }
         });
+    }
+
+    /// Follows a change of the files, or logs why that is impossible.
+    pub(super) fn reload(&self) {
+        if let Err(error) = self.look() {
+            tracing::error!(target: "audit", %error, "failed to reload the accounts; keeping the previous ones");
+        }
     }
 
     /// Reads the files again if they changed. An error that lasts, such as a missing file, is returned once.

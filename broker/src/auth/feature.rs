@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{AccountFiles, PolicyChange, PolicyTable, UserChange, UserTable};
-use crate::config::LiveConfig;
+use super::policies::ENTRIES_MAX;
+use super::{ConfiguredUsers, PolicyChange, PolicyTable, UserChange, UserTable};
 use crate::feature::Feature;
 use crate::state::{Change, Table};
 
@@ -12,9 +12,7 @@ use crate::state::{Change, Table};
 pub(crate) struct AuthFeature {
     pub(crate) users: Arc<UserTable>,
     pub(crate) policies: Arc<PolicyTable>,
-    /// Accounts of RocketMQ 4 that are enabled, or become users.
-    pub(crate) accounts: Option<Arc<AccountFiles>>,
-    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) configured: Arc<ConfiguredUsers>,
 }
 
 impl Feature for AuthFeature {
@@ -24,22 +22,21 @@ impl Feature for AuthFeature {
 
     /// Creates the users of the configuration that the tables lack. Later changes by an administrator are kept.
     fn founding_changes(&self) -> Vec<Change> {
-        let config = self.config.get();
-        let is_missing = |name: &str| self.users.get(name).is_none();
-        let named = [config.auth.init_user(), config.auth.inner_user()].into_iter().flatten();
-        let mut changes: Vec<Change> = named
-            .filter(|user| is_missing(&user.username))
-            .map(|user| UserChange::Create { user }.into())
-            .collect();
-        if let Some(accounts) = self.accounts.as_ref().filter(|_| config.auth.migrate_accounts) {
-            for account in
-                accounts.current().accounts().filter(|account| is_missing(&account.config().access_key))
-            {
-                let (user, acl) = account.as_user();
-                let name = user.username.clone();
-                changes.push(UserChange::Create { user }.into());
-                changes.extend(acl.map(|acl| PolicyChange::Update { user: name, acl }.into()));
+        let mut changes: Vec<Change> = Vec::new();
+        for (user, acl) in self.configured.select(|name| self.users.get(name).is_none()) {
+            let name = user.username.clone();
+            let entries: usize =
+                acl.iter().flat_map(|acl| &acl.policies).map(|policy| policy.entries.len()).sum();
+            if entries > ENTRIES_MAX {
+                tracing::error!(
+                    user = name,
+                    entries,
+                    max = ENTRIES_MAX,
+                    "a migrated account has too many rules, so its user gets none: grant prefixes with mqadmin createAcl"
+                );
             }
+            changes.push(UserChange::Create { user }.into());
+            changes.extend(acl.map(|acl| PolicyChange::Update { user: name, acl }.into()));
         }
         changes
     }

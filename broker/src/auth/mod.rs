@@ -5,6 +5,7 @@
 
 mod account_files;
 mod account_requests;
+mod configured_users;
 mod feature;
 mod guard;
 mod leader_tables;
@@ -13,21 +14,22 @@ mod own_change;
 mod policies;
 mod requests;
 mod table;
+mod user_deletion;
 mod users;
 
 use std::sync::Arc;
 
 pub(crate) use account_files::AccountFiles;
+pub(crate) use configured_users::ConfiguredUsers;
 pub(crate) use feature::AuthFeature;
 pub(crate) use guard::{AuthGuard, GuardParts};
 pub(crate) use policies::{PolicyChange, PolicyTable};
 pub(crate) use users::{UserChange, UserTable};
 
 use crate::log::BrokerLog;
-use crate::request::Row;
+use crate::request::{OtherReplicas, Row};
 
 /// Serves the requests about users and permissions.
-#[derive(Debug)]
 pub(crate) struct AuthRequests {
     pub(crate) users: Arc<UserTable>,
     pub(crate) policies: Arc<PolicyTable>,
@@ -38,6 +40,9 @@ pub(crate) struct AuthRequests {
     pub(crate) is_authenticated: bool,
     pub(crate) guard: Option<Arc<AuthGuard>>,
     pub(crate) identity: crate::config::Identity,
+    pub(crate) configured: Arc<ConfiguredUsers>,
+    pub(crate) replicas: OtherReplicas,
+    pub(crate) runtime: runtime::Runtime,
 }
 
 /// The requests about users, policies and accounts.

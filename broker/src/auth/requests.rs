@@ -10,6 +10,7 @@ use protocol::header::{AclRequestHeader, ListAclsRequestHeader, ListUsersRequest
 
 use super::AuthRequests;
 use super::policies::{ENTRIES_MAX, PolicyChange, user_of};
+use super::user_deletion::{self, asks_for_key, key_response};
 use super::users::{USERS_MAX, UserChange};
 use crate::error::BrokerError;
 use crate::log::change;
@@ -29,7 +30,9 @@ pub(super) fn rows(requests: &Requests) -> Vec<Row> {
         Row::new(Code::AuthCreateUser, Change, Run::waits(requests, create_user)).audited(header_fields),
         Row::new(Code::AuthUpdateUser, Change, Run::waits(requests, update_user)).audited(header_fields),
         Row::new(Code::AuthDeleteUser, Change, Run::waits(requests, delete_user)).audited(header_fields),
-        Row::new(Code::AuthGetUser, Read, Run::here(requests, get_user)),
+        Row::new(Code::AuthGetUser, Read, Run::worker(requests, get_user))
+            .served_by_followers_if(asks_for_key)
+            .fenced(),
         Row::new(Code::AuthListUser, Read, Run::worker(requests, list_users)),
         Row::new(Code::AuthCreateAcl, Change, Run::waits(requests, update_acl)).audited(header_and_body),
         Row::new(Code::AuthUpdateAcl, Change, Run::waits(requests, update_acl)).audited(header_and_body),
@@ -134,11 +137,14 @@ async fn create_user(requests: Requests, request: Request) -> Answer {
 async fn update_user(requests: Requests, request: Request) -> Answer {
     let info = user_in(&request)?;
     let known = requests.users.get(&info.username).ok_or(AuthError::UserMissing)?;
-    if known.is_super() || known.updated(&info)?.is_super() {
+    let updated = known.updated(&info)?;
+    if known.is_super() || updated.is_super() {
         requests.check_super(&request)?;
     }
     let update = UserChange::Update { user: info };
-    requests.change(&[update.into()]).await
+    let mut response = requests.change(&[update.into()]).await?;
+    response.remark = requests.configured.warning(&updated);
+    Ok(response)
 }
 
 async fn delete_user(requests: Requests, request: Request) -> Answer {
@@ -147,16 +153,16 @@ async fn delete_user(requests: Requests, request: Request) -> Answer {
     if known.is_super() {
         requests.check_super(&request)?;
     }
-    let changes = [
-        UserChange::Delete { username: username.clone() }.into(),
-        PolicyChange::Delete { user: username }.into(),
-    ];
-    requests.change(&changes).await
+    user_deletion::delete(&requests, username).await
 }
 
 /// The answer for a missing user is empty.
 fn get_user(requests: &Requests, request: &Request) -> Answer {
-    let user = requests.users.get(&named_user(request)?);
+    let name = named_user(request)?;
+    if asks_for_key(request) {
+        return Ok(key_response(requests, &name));
+    }
+    let user = requests.users.get(&name);
     let user = user.map(|user| requests.shown(user.info().clone(), request));
     Ok(user.map_or_else(success, |user| success().with_body(user.encode())))
 }

@@ -256,5 +256,8 @@ fn auth_requests(parts: &BrokerParts) -> Arc<AuthRequests> {
         is_authenticated: parts.config.get().auth.authentication_enabled,
         guard: parts.guard.clone(),
         identity: parts.identity.clone(),
+        configured: Arc::clone(&parts.configured_users),
+        replicas: OtherReplicas::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
+        runtime: parts.runtime.clone(),
     })
 }

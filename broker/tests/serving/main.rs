@@ -51,6 +51,7 @@ mod replication;
 mod requiring_passwords;
 mod restarts;
 mod revive;
+mod revocations;
 mod rocketmq_timers;
 mod safe_failures;
 mod send_limits;

@@ -174,6 +174,11 @@ impl Acl {
         }
     }
 
+    /// The entries of one type.
+    pub fn entries(&self, kind: PolicyType) -> impl Iterator<Item = &PolicyEntry> {
+        self.policies.iter().find(|policy| policy.kind == kind).into_iter().flat_map(|policy| &policy.entries)
+    }
+
     /// Lets a user pass, or returns why not.
     pub fn check(&self, user: &str, requested: &Requested<'_>, host: IpAddr) -> Result<(), AuthError> {
         let refusal =
@@ -194,8 +199,7 @@ impl Acl {
     /// The decision of the policies; `None` when no entry matches.
     pub fn decide(&self, requested: &Requested<'_>, host: IpAddr) -> Option<Decision> {
         [PolicyType::Custom, PolicyType::Default].into_iter().find_map(|kind| {
-            let policy = self.policies.iter().find(|policy| policy.kind == kind)?;
-            let matching = policy.entries.iter().filter(|entry| entry.matches(requested, host));
+            let matching = self.entries(kind).filter(|entry| entry.matches(requested, host));
             // Of two entries for the same resource, the one that denies decides.
             let deciding =
                 matching.max_by_key(|entry| (entry.resource.specificity(), entry.decision == Decision::Deny));

@@ -21,6 +21,9 @@ pub const FORWARDED_TO: &str = "forwardedTo";
 /// In a successful answer to a consumer's answer for a popped message: it had no effect, because the message was delivered again
 /// since, or never. RocketMQ does not say so.
 pub const WITHOUT_EFFECT: &str = "withoutEffect";
+/// In AUTH_GET_USER: a leader asks which configuration key of this replica would create the user. In the response: that key, or an
+/// empty text.
+pub const CONFIGURED_BY: &str = "configuredBy";
 /// In an answer to a pop: it has a message that was delivered before, although its count is 0. That delivery was no attempt.
 pub const REDELIVERED: &str = "redelivered";
 /// In an empty answer to a pop: its attempt id has had its delivery, so the receive takes nothing at any broker name.

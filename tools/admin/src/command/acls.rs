@@ -1,5 +1,6 @@
 //! What users may do: `createAcl`, `updateAcl`, `deleteAcl`, `getAcl`, `listAcl`, `copyAcl`.
 
+use auth::{Acl, PolicyType, Resource};
 use protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo};
 use protocol::header::{AclRequestHeader, ListAclsRequestHeader};
 use protocol::json::Json;
@@ -97,19 +98,36 @@ fn split(text: &str) -> Vec<String> {
 }
 
 pub(crate) fn request(code: RequestCode, acl: &AclInfo) -> RemotingCommand {
-    about(code, acl.subject.as_deref().unwrap_or_default(), None).with_body(acl.to_json())
+    about(code, acl.subject.as_deref().unwrap_or_default()).with_body(acl.to_json())
 }
 
-fn about(code: RequestCode, subject: &str, resource: Option<&str>) -> RemotingCommand {
-    let (subject, resource) = (Some(subject.into()), resource.map(Into::into));
-    RemotingCommand::request_with(code, &AclRequestHeader { subject, policy_type: None, resource })
+fn about(code: RequestCode, subject: &str) -> RemotingCommand {
+    let header = AclRequestHeader { subject: Some(subject.into()), policy_type: None, resource: None };
+    RemotingCommand::request_with(code, &header)
+}
+
+/// The type of the policy that has an entry for this resource. The defaults of a migrated account have the type `Default`.
+fn type_of_entry(acl: &AclInfo, resource: &str) -> Option<PolicyType> {
+    let acl = Acl::read(acl).ok()?;
+    let resource = Resource::parse(resource)?;
+    [PolicyType::Custom, PolicyType::Default]
+        .into_iter()
+        .find(|kind| acl.entries(*kind).any(|entry| entry.resource == resource))
 }
 
 async fn delete(call: Call<'_>) -> anyhow::Result<()> {
     let (subject, resource) = (call.given.need("s"), call.given.value("r"));
     for address in call.masters().await? {
         let before = acl_at(&call, &address, subject).await.ok();
-        call.session.ask(&address, about(RequestCode::AuthDeleteAcl, subject, resource)).await?;
+        let kind = before.as_ref().and_then(|acl| type_of_entry(acl.as_ref()?, resource?));
+        let header = AclRequestHeader {
+            subject: Some(subject.into()),
+            policy_type: kind.map(|kind| kind.name().into()),
+            resource: resource.map(Into::into),
+        };
+        call.session
+            .ask(&address, RemotingCommand::request_with(RequestCode::AuthDeleteAcl, &header))
+            .await?;
         // Only the broker knows which spellings name the same resource.
         match (before, resource) {
             (Some(None), _) => warn(&format!("an ACL of {subject} does not exist on {address}")),
@@ -132,7 +150,7 @@ async fn get(call: Call<'_>) -> anyhow::Result<()> {
 }
 
 async fn acl_at(call: &Call<'_>, address: &str, subject: &str) -> anyhow::Result<Option<AclInfo>> {
-    let answer = call.session.ask(address, about(RequestCode::AuthGetAcl, subject, None)).await?;
+    let answer = call.session.ask(address, about(RequestCode::AuthGetAcl, subject)).await?;
     Ok(if answer.body.is_empty() { None } else { Some(AclInfo::from_json(&answer.body)?) })
 }
 

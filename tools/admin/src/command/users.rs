@@ -93,7 +93,10 @@ async fn change(call: Call<'_>, code: RequestCode, word: &str) -> anyhow::Result
         {
             warn(&format!("user {} does not exist on {address}", user.username));
         }
-        call.session.ask(&address, request(code, &user)).await?;
+        let response = call.session.ask(&address, request(code, &user)).await?;
+        if let Some(remark) = response.remark.filter(|text| !text.is_empty()) {
+            warn(&format!("{address}: {remark}"));
+        }
         writeln!(call.out, "{word} user to {address} success.")?;
     }
     Ok(())

@@ -114,3 +114,21 @@ async fn a_broker_with_users_names_the_commands_that_serve_them() {
     session.stop().await;
     broker.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_default_right_of_a_migrated_account_can_be_deleted() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("migrated.yml").display().to_string();
+    std::fs::write(
+        &file,
+        "accounts:\n- accessKey: shop-app\n  secretKey: 12345678\n  defaultGroupPerm: SUB\n",
+    )
+    .unwrap();
+    let broker = start(&directory, &[("migrateAuthFromV1Enabled", "true"), ("plainAclFile", &file)]).await;
+    let options = format!("-b {} -s User:shop-app", broker.local_addr());
+    assert!(mqadmin(format!("getAcl {options}")).await.1.contains("Group:*"));
+    assert!(mqadmin(format!("deleteAcl {options} -r Group:*")).await.0);
+    let (_, rules) = mqadmin(format!("getAcl {options}")).await;
+    assert!(!rules.contains("Group:*") && rules.contains("Topic:"), "{rules}");
+    broker.stop().await.unwrap();
+}

@@ -1,0 +1,118 @@
+//! The users that a broker's files name. A broker creates the missing ones whenever it begins to lead (docs/adr/0089).
+//!
+//! Always true: once `key_of` has found no key for a user, this process creates that user only after a file has changed again.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use auth::User;
+use parking_lot::Mutex;
+use protocol::body::{AclInfo, UserInfo};
+use protocol::json::Json;
+
+use super::AccountFiles;
+use crate::config::AuthKeys;
+
+const INITIAL_KEY: &str = "initAuthenticationUser";
+const INNER_KEY: &str = "innerClientAuthenticationCredentials";
+const MIGRATION_KEY: &str = "migrateAuthFromV1Enabled";
+
+/// The users in the files of one broker.
+#[derive(Debug)]
+pub(crate) struct ConfiguredUsers {
+    initial: Mutex<Option<UserInfo>>,
+    /// The configuration file, if the initial user came from there.
+    file_of_initial: Option<PathBuf>,
+    inner: Option<UserInfo>,
+    migrated: Option<Arc<AccountFiles>>,
+}
+
+impl ConfiguredUsers {
+    pub(crate) fn new(
+        keys: &AuthKeys,
+        config_file: Option<&Path>,
+        accounts: Option<Arc<AccountFiles>>,
+    ) -> Self {
+        let initial = keys.init_user();
+        let has_initial =
+            |path: &&Path| initial.as_ref().is_some_and(|user| path.is_file() && !lacks_initial(path, user));
+        Self {
+            file_of_initial: config_file.filter(has_initial).map(Path::to_owned),
+            initial: Mutex::new(initial),
+            inner: keys.inner_user(),
+            migrated: accounts.filter(|_| keys.migrate_accounts),
+        }
+    }
+
+    /// The users whose names pass the filter, with their policies.
+    pub(super) fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<(UserInfo, Option<AclInfo>)> {
+        let named = [self.initial.lock().clone(), self.inner.clone()].into_iter().flatten();
+        let mut users =
+            Vec::from_iter(named.filter(|user| is_wanted(&user.username)).map(|user| (user, None)));
+        if let Some(files) = &self.migrated {
+            let accounts = files.current();
+            let wanted = accounts.accounts().filter(|account| is_wanted(&account.config().access_key));
+            users.extend(wanted.map(auth::Account::as_user));
+        }
+        users
+    }
+
+    /// The configuration key that would create this user. Reads the files again, so that taking a user out needs no restart.
+    pub(super) fn key_of(&self, name: &str) -> Option<&'static str> {
+        if self.inner.as_ref().is_some_and(|user| user.username == name) {
+            return Some(INNER_KEY);
+        }
+        if let Some(initial) = self.initial_called(name) {
+            let is_removed = self.file_of_initial.as_ref().is_some_and(|path| lacks_initial(path, &initial));
+            if !is_removed {
+                return Some(INITIAL_KEY);
+            }
+            *self.initial.lock() = None;
+        }
+        let files = self.migrated.as_ref()?;
+        files.reload();
+        files.current().has(name).then_some(MIGRATION_KEY)
+    }
+
+    /// The warning for an administrator who has changed a user, if files still grant what the change has taken away.
+    pub(super) fn warning(&self, changed: &User) -> Option<String> {
+        let name = changed.name();
+        let inner = self.inner.clone().filter(|user| user.username == name);
+        let (configured, key, servers) = match inner {
+            Some(inner) => (inner, INNER_KEY, "brokers and name servers"),
+            None => (self.initial_called(name)?, INITIAL_KEY, "name servers"),
+        };
+        let is_same = configured.password == changed.info().password
+            && changed.is_super()
+            && changed.check_enabled().is_ok();
+        (!is_same).then(|| {
+            format!("{servers} accept user {name} with the password in their {key}: change that key on every machine, and restart them")
+        })
+    }
+
+    fn initial_called(&self, name: &str) -> Option<UserInfo> {
+        self.initial.lock().clone().filter(|user| user.username == name)
+    }
+}
+
+/// How an administrator stops this key from creating a user.
+pub(super) fn remedy(key: &str) -> &'static str {
+    match key {
+        MIGRATION_KEY => {
+            "First remove the account from plainAclFile on every broker, or remove the key and restart them. \
+             `mqadmin updateUser -s disable` locks the user out at once"
+        }
+        INITIAL_KEY => {
+            "First name another user in that key on every broker and name server, and restart them"
+        }
+        _ => "The brokers sign their own requests as this user, so change its password instead",
+    }
+}
+
+/// Whether a configuration file can be read, and does not have this initial user.
+fn lacks_initial(path: &Path, user: &UserInfo) -> bool {
+    daemon::config::read_file(path).is_ok_and(|file| {
+        let named = file.get(INITIAL_KEY).and_then(|text| UserInfo::from_json(text.as_bytes()).ok());
+        named.is_none_or(|named| named.username != user.username)
+    })
+}

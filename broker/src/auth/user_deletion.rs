@@ -1,0 +1,82 @@
+//! AUTH_DELETE_USER. Any replica may lead next, so the leader first asks each one whether its files would create the user again.
+//!
+//! Always true: a replica that does not respond prevents no deletion. The response names that replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use protocol::header::UserRequestHeader;
+use protocol::own_fields::{CONFIGURED_BY, FORWARDED_TO};
+use protocol::{RemotingCommand, RequestCode};
+
+use super::configured_users::remedy;
+use super::{AuthRequests, PolicyChange, UserChange};
+use crate::error::BrokerError;
+use crate::log::change;
+use crate::log::raft::RaftReplica;
+use crate::request::{Answer, Request, success};
+
+/// How long another replica may take. RocketMQ's tools wait at least 3 s for the leader.
+const RESPONSE_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// Deletes a user and its policies, unless a file would create the user again.
+pub(super) async fn delete(requests: &AuthRequests, user: String) -> Answer {
+    let refusal = |address: &str, key: &str| BrokerError::UserConfigured {
+        user: user.clone(),
+        source_key: format!("{key} at {address}"),
+        remedy: remedy(key),
+    };
+    let configured = Arc::clone(&requests.configured);
+    let name = user.clone();
+    if let Some(key) = requests.runtime.blocking(move || configured.key_of(&name)).await {
+        return Err(refusal(&requests.identity.advertised, key));
+    }
+    let status = requests.log.replica().map(RaftReplica::status).unwrap_or_default();
+    let mut others = status.peers;
+    others.retain(|peer| peer.node != status.node);
+    let keys = join_all(others.iter().map(|peer| key_at(requests, &peer.broker_address, &user))).await;
+    let mut unchecked = Vec::new();
+    for (peer, key) in others.iter().zip(keys) {
+        match key.as_deref() {
+            Some("") => {}
+            Some(key) => return Err(refusal(&peer.broker_address, key)),
+            None => unchecked.push(format!("replica {}", peer.node)),
+        }
+    }
+    let changes =
+        [UserChange::Delete { username: user.clone() }.into(), PolicyChange::Delete { user }.into()];
+    change(&*requests.log, &changes).await?;
+    if unchecked.is_empty() {
+        return Ok(success());
+    }
+    Ok(success().with_remark(format!(
+        "the user is deleted, but the files of {} could not be checked: make sure that neither initAuthenticationUser nor \
+         migrateAuthFromV1Enabled creates the user there",
+        unchecked.join(", ")
+    )))
+}
+
+/// Whether this AUTH_GET_USER is a leader's question for the key that would create the user.
+pub(super) fn asks_for_key(request: &Request) -> bool {
+    request.command.ext_fields.contains(CONFIGURED_BY)
+}
+
+/// The response to that question.
+pub(super) fn key_response(requests: &AuthRequests, user: &str) -> RemotingCommand {
+    success().with_ext(CONFIGURED_BY, requests.configured.key_of(user).unwrap_or_default())
+}
+
+/// The key in the response of another replica; `None` if that replica did not tell.
+async fn key_at(requests: &AuthRequests, address: &str, user: &str) -> Option<String> {
+    // A new member has not announced its address yet.
+    if address.is_empty() {
+        return None;
+    }
+    let header = UserRequestHeader { username: Some(user.into()) };
+    let request =
+        RemotingCommand::request_with(RequestCode::AuthGetUser, &header).with_ext(CONFIGURED_BY, "true");
+    let fields = requests.replicas.ask_one(address, request, RESPONSE_WITHIN).await?.ext_fields;
+    // Up to release 0.7.0, a follower forwards the question to its leader.
+    fields.get(CONFIGURED_BY).filter(|_| !fields.contains(FORWARDED_TO)).map(str::to_owned)
+}
