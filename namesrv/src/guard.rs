@@ -13,6 +13,10 @@ use protocol::json::Json;
 
 use crate::requests::Request;
 
+/// The keys with the users of brokers and of tools.
+const BROKERS: &str = "innerClientAuthenticationCredentials";
+const TOOLS: &str = "initAuthenticationUser";
+
 daemon::settings! {
     /// Authentication. RocketMQ has these keys for brokers.
     pub struct GuardKeys {
@@ -30,12 +34,11 @@ daemon::settings! {
 impl GuardKeys {
     /// The first wrong key, and what it allows.
     pub(crate) fn wrong(&self) -> Option<(&'static str, &'static str)> {
-        const BROKERS: &str = "innerClientAuthenticationCredentials";
         if !self.inner_credentials.text().is_empty() && self.broker().is_none() {
             return Some((BROKERS, r#"{"accessKey":"…","secretKey":"…"}"#));
         }
         if !self.init_user.text().is_empty() && self.tool().is_none() {
-            return Some(("initAuthenticationUser", r#"{"username":"…","password":"…"}"#));
+            return Some((TOOLS, r#"{"username":"…","password":"…"}"#));
         }
         let is_open_to_nobody = self.authentication_enabled && self.broker().is_none();
         is_open_to_nobody.then_some((BROKERS, "the brokers' credentials, which they need to register"))
@@ -72,8 +75,8 @@ impl GuardKeys {
 /// Checks each request before it is served.
 #[derive(Debug)]
 pub(crate) struct Guard {
-    /// `None` when requests need no signature.
-    users: Option<Vec<User>>,
+    /// Each user with its configuration key; `None` when requests need no signature.
+    users: Option<Vec<(&'static str, User)>>,
     is_admin_local: bool,
     attempts: Attempts,
 }
@@ -81,8 +84,9 @@ pub(crate) struct Guard {
 impl Guard {
     pub(crate) fn new(keys: &GuardKeys) -> Self {
         // A tool that uses the brokers' name is found first.
-        let users =
-            keys.authentication_enabled.then(|| keys.tool().into_iter().chain(keys.broker()).collect());
+        let named = [(TOOLS, keys.tool()), (BROKERS, keys.broker())];
+        let named = named.into_iter().filter_map(|(key, user)| Some((key, user?)));
+        let users = keys.authentication_enabled.then(|| named.collect());
         Self { users, is_admin_local: keys.local_admin_only, attempts: Attempts::default() }
     }
 
@@ -109,16 +113,41 @@ impl Guard {
         }
         let outcome = check_user(users, name, code, request);
         if outcome.as_ref().is_err_and(AuthError::is_wrong_credential) {
-            let rest = self.attempts.note(peer, name, now);
-            rest.into_iter().for_each(|rest| request.connection.rest(rest));
+            self.note_failure(name, request, now);
         }
         outcome
     }
+
+    /// The configuration key that has another password for the signer of a request which needs no signature.
+    pub(crate) fn key_with_other_password(
+        &self,
+        request: &Request<'_>,
+        now: Instant,
+    ) -> Option<&'static str> {
+        let name = request.command.ext_fields.get(ACCESS_KEY)?;
+        let (key, user) = self.users.as_ref()?.iter().find(|(_, user)| user.name() == name)?;
+        // The result tells whether a password is right, so guesses are slowed down as in `check`.
+        if request.connection.rest_left().is_some() || user.check_signature(request.command).is_ok() {
+            return None;
+        }
+        self.note_failure(name, request, now);
+        Some(key)
+    }
+
+    fn note_failure(&self, name: &str, request: &Request<'_>, now: Instant) {
+        let rest = self.attempts.note(request.connection.peer().ip().to_canonical(), name, now);
+        rest.into_iter().for_each(|rest| request.connection.rest(rest));
+    }
 }
 
-fn check_user(users: &[User], name: &str, code: RequestCode, request: &Request<'_>) -> Result<(), AuthError> {
-    let user = users.iter().find(|user| user.name() == name);
-    let user = user.ok_or_else(|| AuthError::UserUnknown(name.to_owned()))?;
+fn check_user(
+    users: &[(&str, User)],
+    name: &str,
+    code: RequestCode,
+    request: &Request<'_>,
+) -> Result<(), AuthError> {
+    let user = users.iter().find(|(_, user)| user.name() == name);
+    let (_, user) = user.ok_or_else(|| AuthError::UserUnknown(name.to_owned()))?;
     user.check_signature(request.command)?;
     if is_administration(code) && !user.is_super() {
         return Err(AuthError::NotAdmin { code: code.number(), access_key: name.to_owned() });

@@ -128,7 +128,7 @@ impl State {
     }
 
     /// What `mqadmin doctor` checks of this process.
-    pub(crate) fn facts(&self) -> NameServerFacts {
+    pub(crate) fn facts(&self, key_with_other_password: Option<&str>) -> NameServerFacts {
         let config = self.config();
         let status = self.tls.status();
         let now_ms = self.runtime.unix_ms();
@@ -136,6 +136,7 @@ impl State {
         let used = used.map(|(path, end)| Certificate::expiring(path, end.at, end.is_of_authority, now_ms));
         NameServerFacts {
             requires_authentication: config.guard.authentication_enabled,
+            key_with_other_password: key_with_other_password.map(str::to_owned),
             requires_tls: config.tls.mode == TlsServerMode::Enforcing,
             certificates: used.chain(status.errors.into_iter().map(Certificate::unusable)).collect(),
             failing_tasks: Vec::from_iter(self.group_file.failure(self.runtime.now())),

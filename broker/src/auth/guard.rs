@@ -138,10 +138,31 @@ impl AuthGuard {
     /// Checks a signature. Brokers may also sign with the password in this one's file, so that it can be changed while they run.
     fn check_proof(&self, user: &User, proof: Proof<'_>) -> Result<(), AuthError> {
         let outcome = user.check_proof(proof);
-        match self.inner_called(user.name()) {
-            Some(inner) if outcome == Err(AuthError::SignatureWrong) => inner.check_proof(proof),
-            _ => outcome,
+        if outcome != Err(AuthError::SignatureWrong) {
+            return outcome;
         }
+        if self.inner_called(user.name()).is_some_and(|inner| inner.check_proof(proof).is_ok()) {
+            return Ok(());
+        }
+        let former = self.parts.users.former(user.name());
+        if former.is_some_and(|former| former.check_proof(proof).is_ok()) {
+            Err(AuthError::OldPassword)
+        } else {
+            outcome
+        }
+    }
+
+    /// Whether the password of the brokers' user in this broker's file differs from that in the table. Both are accepted then.
+    pub(crate) fn inner_password_differs(&self) -> bool {
+        let differs = |inner: &Arc<User>| {
+            self.parts
+                .users
+                .get(inner.name())
+                .is_some_and(|user| user.info().password != inner.info().password)
+        };
+        self.keys.authentication_enabled
+            && self.freshness() == Freshness::Current
+            && self.inner.as_ref().is_some_and(differs)
     }
 
     /// Whether the user that the request names has sent it. Requests in `authenticationWhitelist` are served without a signature,
@@ -369,7 +390,7 @@ fn check_policies(
 ) -> Result<(), AuthError> {
     let (acl, nothing) = (tables.policies.get(user.name()), Acl::default());
     let acl = acl.as_deref().unwrap_or(&nothing);
-    wanted.iter().try_for_each(|one| acl.check(user.name(), one, host))
+    acl.check(user.name(), wanted, host)
 }
 
 /// Whether a request only reads the status of one process.

@@ -81,13 +81,30 @@ impl<E: Entry> AuthTable<E> {
         Ok((count, differing))
     }
 
+    /// The entry of a user before its last change, if that change was recent.
+    pub(super) fn former(&self, user: &str) -> Option<Arc<E>> {
+        self.former.lock().iter().rev().find(|(known, _)| known == user).map(|(_, entry)| Arc::clone(entry))
+    }
+
+    /// Remembers a replaced entry, unless it equals the one in `entries`: a tool repeats a change for each replica.
+    fn keep_former(&self, user: String, entry: Arc<E>, entries: &Entries<E>) {
+        if entries.get(&user).is_none_or(|now| now.to_info(&user).to_json() != entry.to_info(&user).to_json())
+        {
+            let mut former = self.former.lock();
+            former.push_back((user, entry));
+            if former.len() > FORMER_MAX {
+                former.pop_front();
+            }
+        }
+    }
+
     /// The entry of a user before its last change, if that change was recent and had the same result as this one.
     pub(super) fn before(&self, change: &E::Change) -> Option<Arc<E>> {
         let user = E::user(change);
-        let former = self.former.lock().iter().rev().find(|(known, _)| known == user).cloned()?;
-        let mut repeated = Entries::from([former.clone()]);
+        let former = self.former(user)?;
+        let mut repeated = Entries::from([(user.to_owned(), Arc::clone(&former))]);
         let now = Entries::from_iter(self.get(user).map(|entry| (user.to_owned(), entry)));
-        (E::apply(&mut repeated, change) && body(&repeated) == body(&now)).then_some(former.1)
+        (E::apply(&mut repeated, change) && body(&repeated) == body(&now)).then_some(former)
     }
 
     /// Replaces all entries. A master without entries sends an empty text.
@@ -102,7 +119,9 @@ impl<E: Entry> AuthTable<E> {
         let mut entries = self.entries.write();
         let differs = body(&entries) != body(&read);
         if differs {
-            *entries = read;
+            for (user, entry) in std::mem::replace(&mut *entries, read) {
+                self.keep_former(user, entry, &entries);
+            }
             self.changes.fetch_add(1, Ordering::Relaxed);
         }
         Ok(differs)
@@ -125,16 +144,8 @@ impl<E: Entry> Table for AuthTable<E> {
             entries.get_key_value(E::user(&change)).map(|(user, entry)| (user.clone(), Arc::clone(entry)));
         if E::apply(&mut entries, &change) {
             self.changes.fetch_add(1, Ordering::Relaxed);
-            let mut former = self.former.lock();
-            // A tool's request for each replica may repeat a change without effect.
-            let has_effect = |(user, entry): &(String, Arc<E>)| {
-                entries
-                    .get(user)
-                    .is_none_or(|now| now.to_info(user).to_json() != entry.to_info(user).to_json())
-            };
-            former.extend(before.filter(has_effect));
-            if former.len() > FORMER_MAX {
-                former.pop_front();
+            if let Some((user, entry)) = before {
+                self.keep_former(user, entry, &entries);
             }
         }
         Ok(Vec::new())

@@ -78,6 +78,7 @@ impl HeartbeatRequests {
             topic: "",
             group: data.consumer_data_set.first().map_or("", |consumer| &consumer.group_name),
             user: request.user(),
+            missing: &[],
         };
         let reason = "the heartbeat has no clientID, so its consumers may get no queues: give the client an id, or upgrade its library";
         self.refusals.note(refused, request.caller.address(), &reason);

@@ -16,6 +16,7 @@ pub(super) fn of_error(request: i32, error: &BrokerError) -> Option<RefusalKind>
         Error::Auth(HeldUp) | Error::Account(HeldUp) => return None,
         // Mistakes in an administrator's input.
         Error::Auth(UserExists | UserMissing | SubjectMissing(_) | Illegal(_)) => return None,
+        Error::Auth(AuthError::OldPassword) => RefusalKind::OldPassword,
         Error::Auth(_) | Error::Account(_) => Login,
         Error::CodeUnsupported(_) => Unsupported,
         _ if !is_of_application(request) => return None,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use diagnostics::RefusalKind;
+use diagnostics::{RefusalKind, Refused};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, SerializeType, frame};
 use remoting::Connection;
 use smallvec::SmallVec;
@@ -159,9 +159,23 @@ impl Reply {
 
     /// Records a refusal. [`Self::answer`] does this for every refusal that it sends.
     pub(crate) fn note_refusal(&self, kind: RefusalKind, code: &'static str, reason: &dyn Display) {
+        self.record(kind, code, &[], reason);
+    }
+
+    fn record(
+        &self,
+        kind: RefusalKind,
+        code: &'static str,
+        missing: &[(String, String)],
+        reason: &dyn Display,
+    ) {
         if let Some(refusals) = &self.refusals {
             let request = RequestCode::try_from(self.code).map_or("UNKNOWN", |code| code.name());
-            refusals.note(self.names.refused(kind, request, code), self.client, reason);
+            refusals.note(
+                Refused { missing, ..self.names.refused(kind, request, code) },
+                self.client,
+                reason,
+            );
         }
     }
 
@@ -239,7 +253,9 @@ impl Reply {
         }
         self.log_refusal(&error);
         if let Some(kind) = refusal_kind::of_error(self.code, &error) {
-            self.note_refusal(kind, ResponseCode::from(&error).name(), &error);
+            let missing =
+                if let BrokerError::Auth(error) = &error { error.missing_permissions() } else { &[] };
+            self.record(kind, ResponseCode::from(&error).name(), missing, &error);
         }
         self.send(refusal(&error));
     }

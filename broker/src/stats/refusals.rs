@@ -127,7 +127,7 @@ impl RequestNames {
             // The limit may have cut a character.
             name.utf8_chunks().next().map_or("", |chunk| chunk.valid())
         });
-        Refused { kind, request, code, topic, group, user }
+        Refused { kind, request, code, topic, group, user, missing: &[] }
     }
 }
 

@@ -78,6 +78,11 @@ impl Actions {
         self.0 & (1 << action as u16) != 0
     }
 
+    /// The first of these actions, in the order of their declaration.
+    pub(crate) fn first(self) -> Option<Action> {
+        Action::ALL.into_iter().find(|action| self.has(*action))
+    }
+
     /// Whether the set is empty.
     pub fn is_empty(self) -> bool {
         self.0 == 0

@@ -28,12 +28,15 @@ pub enum AuthError {
     UserDisabled(String),
     #[error("check signature failed.")]
     SignatureWrong,
+    /// The text does not tell a client that its password was once right.
+    #[error("check signature failed.")]
+    OldPassword,
 
     // RocketMQ 5: authorization
     #[error("{subject} has no permission to access {resource} from {ip}, no matched policies.")]
-    NoPolicy { subject: String, resource: String, ip: IpAddr },
+    NoPolicy { subject: String, resource: String, ip: IpAddr, missing: Box<[(String, String)]> },
     #[error("{subject} has no permission to access {resource} from {ip}, the decision is deny.")]
-    Denied { subject: String, resource: String, ip: IpAddr },
+    Denied { subject: String, resource: String, ip: IpAddr, missing: Box<[(String, String)]> },
     #[error("parse authorization context error.")]
     RequestUnreadable,
 
@@ -69,12 +72,21 @@ pub enum AuthError {
 }
 
 impl AuthError {
+    /// The first few permissions that the request lacks, each as a resource and an action.
+    pub fn missing_permissions(&self) -> &[(String, String)] {
+        match self {
+            Self::NoPolicy { missing, .. } | Self::Denied { missing, .. } => missing,
+            _ => &[],
+        }
+    }
+
     /// Whether the credentials were wrong: such attempts are counted.
     pub fn is_wrong_credential(&self) -> bool {
         matches!(
             self,
             Self::UserUnknown(_)
                 | Self::SignatureWrong
+                | Self::OldPassword
                 | Self::AccountUnknown(_)
                 | Self::AccountSignatureWrong(_)
         )

@@ -13,6 +13,9 @@ use crate::hosts::HostRange;
 use crate::requested::Requested;
 use crate::resource::Resource;
 
+/// How many resources of a request a refusal examines, from the first refused one.
+const EXAMINED_MAX: usize = 8;
+
 /// The decision of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
@@ -179,21 +182,21 @@ impl Acl {
         self.policies.iter().find(|policy| policy.kind == kind).into_iter().flat_map(|policy| &policy.entries)
     }
 
-    /// Lets a user pass, or returns why not.
-    pub fn check(&self, user: &str, requested: &Requested<'_>, host: IpAddr) -> Result<(), AuthError> {
-        let refusal =
-            || (format!("User:{user}"), format!("{}:{}", requested.kind.name(), requested.name), host);
-        match self.decide(requested, host) {
-            Some(Decision::Allow) => Ok(()),
-            Some(Decision::Deny) => {
-                let (subject, resource, ip) = refusal();
-                Err(AuthError::Denied { subject, resource, ip })
-            }
-            None => {
-                let (subject, resource, ip) = refusal();
-                Err(AuthError::NoPolicy { subject, resource, ip })
-            }
-        }
+    /// Lets a user pass if all these resources are allowed, or returns why not.
+    pub fn check(&self, user: &str, wanted: &[Requested<'_>], ip: IpAddr) -> Result<(), AuthError> {
+        let is_refused = |one: &Requested<'_>| self.decide(one, ip) != Some(Decision::Allow);
+        let Some(first) = wanted.iter().position(is_refused) else { return Ok(()) };
+        let resource_of = |one: &Requested<'_>| format!("{}:{}", one.kind.name(), one.name);
+        let refused = wanted[first..].iter().take(EXAMINED_MAX).filter(|one| is_refused(one));
+        let missing = refused
+            .filter_map(|one| Some((resource_of(one), one.actions.first()?.name().to_owned())))
+            .collect();
+        let subject = format!("User:{user}");
+        let resource = resource_of(&wanted[first]);
+        Err(match self.decide(&wanted[first], ip) {
+            Some(_) => AuthError::Denied { subject, resource, ip, missing },
+            None => AuthError::NoPolicy { subject, resource, ip, missing },
+        })
     }
 
     /// The decision of the policies; `None` when no entry matches.

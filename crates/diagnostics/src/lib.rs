@@ -4,7 +4,6 @@
 //! not know and gives missing ones their default, so brokers and tools of different releases understand each other.
 
 mod fields;
-mod refusals;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +13,6 @@ pub use fields::{
     BULK_READ_BYTES, DEPARTED_BROKERS, DISPLACED_BROKERS, FORGOTTEN_BROKERS, GROUP_STANDBYS, GROUP_VIEW,
     KNOWN_GROUPS, LOST_BROKERS, NAME_SERVER_FACTS, REFUSALS, REPLACED_GROUPS, SECOND_GROUP, WAITING_REPLICAS,
 };
-pub use refusals::{RefusalKind, Refusals, Refused};
 
 macro_rules! facts {
     ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $kind:ty,)* })*) => {$(
@@ -25,10 +23,12 @@ macro_rules! facts {
     )*};
 }
 
+mod refusals;
 mod server;
 mod tiered;
 mod undelivered;
 
+pub use refusals::{Refusal, RefusalKind, Refusals, Refused};
 pub use server::{Certificate, FailingTask, NameServerFacts};
 pub use tiered::TieredChange;
 pub use undelivered::{GroupLag, GroupsByTopic, Undelivered};
@@ -54,6 +54,8 @@ facts! {
         overridden_settings: BTreeMap<String, Overridden>,
         /// The user as which it signs its requests to other servers.
         inner_user: Option<String>,
+        /// Whether that user has another password than the one in this broker's configuration.
+        inner_password_differs: bool,
         /// The producer groups that it can send transaction checks to.
         producer_groups: BTreeSet<String>,
         /// The connected consumers, by group.
@@ -192,36 +194,6 @@ facts! {
         for_ms: i64,
         /// The error of that failure.
         error: String,
-    }
-
-    /// A series of equal refusals.
-    Refusal {
-        /// Their class.
-        kind: RefusalKind,
-        /// The name of the request's code, or of the gRPC method; empty for connections.
-        request: String,
-        /// The name of the response's code.
-        code: String,
-        /// The topic that the requests name, or nothing.
-        topic: String,
-        /// The consumer group that they name, or nothing. For registrations, the broker name.
-        group: String,
-        /// The user that they name; empty for unsigned requests.
-        user: String,
-        /// The IP address of the last client.
-        host: String,
-        /// Those of a few earlier ones.
-        other_hosts: Vec<String>,
-        /// The reason for one of the last.
-        reason: String,
-        /// Their number.
-        count: u64,
-        /// The time since the last one.
-        ago_ms: i64,
-        /// The time from the first to the last.
-        lasted_ms: i64,
-        /// In how many of the last 60 seconds there was one.
-        seconds: u32,
     }
 
     /// A setting that a replica does not use as it was given.

@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::Refusal;
-
 /// The most entries.
 const ENTRIES_MAX: usize = 256;
 /// The most hosts of one entry.
@@ -26,6 +24,40 @@ const PAUSE_MAX: Duration = Duration::from_secs(45);
 /// One bit for each second of a minute.
 const MINUTE: u64 = (1 << 60) - 1;
 
+facts! {
+    /// A series of equal refusals.
+    Refusal {
+        /// Their class.
+        kind: RefusalKind,
+        /// The name of the request's code, or of the gRPC method; empty for connections.
+        request: String,
+        /// The name of the response's code.
+        code: String,
+        /// The topic that the requests name, or nothing.
+        topic: String,
+        /// The consumer group that they name, or nothing. For registrations, the broker name.
+        group: String,
+        /// The user that they name; empty for unsigned requests.
+        user: String,
+        /// The permissions that the user lacked, each as a resource and an action.
+        missing: Vec<(String, String)>,
+        /// The IP address of the last client.
+        host: String,
+        /// Those of a few earlier ones.
+        other_hosts: Vec<String>,
+        /// The reason for one of the last.
+        reason: String,
+        /// Their number.
+        count: u64,
+        /// The time since the last one.
+        ago_ms: i64,
+        /// The time from the first to the last.
+        lasted_ms: i64,
+        /// In how many of the last 60 seconds there was one.
+        seconds: u32,
+    }
+}
+
 /// The class of a refusal, which decides when it is a finding.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -33,6 +65,8 @@ pub enum RefusalKind {
     /// Authentication or authorization failed. Release 0.3.0 reports no other kind.
     #[default]
     Login,
+    /// The request was signed with the password that its user had before the last change.
+    OldPassword,
     /// The request can never succeed as it is, such as a message that is too large.
     Invalid,
     /// The topic does not exist.
@@ -71,12 +105,21 @@ pub struct Refused<'a> {
     pub group: &'a str,
     /// The user.
     pub user: &'a str,
+    /// The few permissions that the user lacks, each as a resource and an action.
+    pub missing: &'a [(String, String)],
 }
 
 impl Refused<'_> {
     /// A connection that was closed.
-    pub const CONNECTION: Self =
-        Self { kind: RefusalKind::Connection, request: "", code: "CLOSED", topic: "", group: "", user: "" };
+    pub const CONNECTION: Self = Self {
+        kind: RefusalKind::Connection,
+        request: "",
+        code: "CLOSED",
+        topic: "",
+        group: "",
+        user: "",
+        missing: &[],
+    };
 }
 
 /// The refusals of one server.
@@ -147,6 +190,13 @@ impl Entry {
             topic: clipped(refused.topic),
             group: clipped(refused.group),
             user: clipped(refused.user),
+            // A clipped name would be that of another resource.
+            missing: refused
+                .missing
+                .iter()
+                .filter(|(resource, _)| resource.len() <= TEXT_MAX)
+                .cloned()
+                .collect(),
             ..Refusal::default()
         };
         Self { refusal, hosts: VecDeque::new(), first: now, last: now, seconds: 0 }

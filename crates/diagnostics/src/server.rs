@@ -7,6 +7,8 @@ facts! {
     NameServerFacts {
         /// Whether changes need a user's signature.
         requires_authentication: bool,
+        /// Its configuration key that has another password for the user who signed the request.
+        key_with_other_password: Option<String>,
         /// Whether it refuses plain connections.
         requires_tls: bool,
         /// Its TLS certificates.

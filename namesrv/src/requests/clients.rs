@@ -116,7 +116,8 @@ pub(super) fn cluster_info(state: &State, request: &Request<'_>) -> Answer {
     let response = response.with_ext(KNOWN_GROUPS, &groups).with_ext(DISPLACED_BROKERS, &displaced);
     let waiting = serde_json::to_string(&state.waiting.lock().recent(now)).expect("it has no maps");
     let response = response.with_ext(WAITING_REPLICAS, &waiting);
-    let facts = serde_json::to_string(&state.facts()).expect("it has no maps");
+    let facts = state.facts(state.guard.key_with_other_password(request, now));
+    let facts = serde_json::to_string(&facts).expect("it has no maps");
     let response = response.with_ext(NAME_SERVER_FACTS, &facts);
     let refusals = state.refusals.lock().recent(now);
     Ok(response.with_ext(REFUSALS, &serde_json::to_string(&refusals).expect("it has no maps")))

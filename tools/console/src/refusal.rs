@@ -61,8 +61,14 @@ mod tests {
             (AuthError::AccountSignatureWrong(name()), "Wrong credentials"),
             (AuthError::HeldUp, "Wrong credentials"),
             (AuthError::UserDisabled(name()), "Credentials refused"),
-            (AuthError::NoPolicy { subject: name(), resource: name(), ip }, "Permission denied"),
-            (AuthError::Denied { subject: name(), resource: name(), ip }, "Permission denied"),
+            (
+                AuthError::NoPolicy { subject: name(), resource: name(), ip, missing: Box::default() },
+                "Permission denied",
+            ),
+            (
+                AuthError::Denied { subject: name(), resource: name(), ip, missing: Box::default() },
+                "Permission denied",
+            ),
             (AuthError::NotAdmin { code: 17, access_key: name() }, "Permission denied"),
             (AuthError::NoRight(name()), "Permission denied"),
             (AuthError::NotHere, "Permission denied"),

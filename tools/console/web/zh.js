@@ -625,6 +625,7 @@ export const RULES = {
   "task-failing": "后台任务持续失败",
   "corrupt-messages": "消息已损坏",
   "certificate-expiry": "证书到期",
+  "old-password": "仍在使用旧密码",
   "refused-logins": "认证或授权被拒",
   "name-server-down": "NameServer 宕机",
   "name-servers-disagree": "NameServer 不一致",

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use auth::Acl;
 use config::reachability::Place;
 use daemon::Properties;
 use diagnostics::{
@@ -15,9 +16,9 @@ use diagnostics::{
 use futures_util::future::join_all;
 use net::Resolver;
 use protocol::body::{
-    Body, BrokerData, ClusterInfo, KVTable, TopicConfigSerializeWrapper, TopicList, TopicRouteData,
+    AclInfo, Body, BrokerData, ClusterInfo, KVTable, TopicConfigSerializeWrapper, TopicList, TopicRouteData,
 };
-use protocol::header::route_request;
+use protocol::header::{ListAclsRequestHeader, route_request};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, perm};
 use remoting::RemotingError;
 
@@ -37,6 +38,8 @@ const NEXT_LOOK_AFTER: Duration = Duration::from_millis(600);
 const LOOKS_MAX: usize = 5;
 /// How long a broker name is missed if only earlier snapshots know it.
 const MISSED_MS: i64 = 600_000;
+/// The most refused users whose rules are fetched from one broker name.
+const REFUSED_USERS_MAX: usize = 32;
 /// The distance of a broker's fast (VIP) port below its main one. Source: RocketMQ `MixAll.brokerVIPChannel`.
 const FAST_PORT_BELOW: u16 = 2;
 
@@ -206,7 +209,32 @@ async fn broker(session: &Session, entries: &[&BrokerData], options: &Options) -
         }
     }
     broker.bad_address = try_address(session, &broker).await;
+    broker.acls = acls_of_refused(session, &broker).await;
     broker
+}
+
+/// The rules of the users who have lacked a permission. A user whose rules cannot be read is left out.
+async fn acls_of_refused(session: &Session, broker: &Broker) -> BTreeMap<String, Acl> {
+    let Some(leader) = broker.leader() else { return BTreeMap::new() };
+    let server = Server { session, address: &leader.address };
+    let mut users = BTreeSet::new();
+    for known in broker.processes.iter().filter_map(|process| process.diagnostics.as_ref()) {
+        users.extend(known.refusals.iter().filter(|one| !one.missing.is_empty()).map(|one| one.user.clone()));
+    }
+    let acls = join_all(users.into_iter().take(REFUSED_USERS_MAX).map(|user| acl_of(server, user))).await;
+    acls.into_iter().flatten().collect()
+}
+
+/// AUTH_GET_ACL would fail for a deleted user, with the code that says that the doctor itself is refused.
+async fn acl_of(server: Server<'_>, user: String) -> Option<(String, Acl)> {
+    let subject = format!("User:{user}");
+    let header =
+        ListAclsRequestHeader { subject_filter: Some(subject.as_str().into()), resource_filter: None };
+    let response = server.ask(RemotingCommand::request_with(RequestCode::AuthListAcl, &header)).await.ok()?;
+    let listed: Vec<AclInfo> =
+        if response.body.is_empty() { Vec::new() } else { server.decode(&response).ok()? };
+    let own = listed.iter().find(|acl| acl.subject.as_ref() == Some(&subject));
+    Some((user, own.map(Acl::read).transpose().ok()?.unwrap_or_default()))
 }
 
 /// A process of this broker name. A port at its `connectionsMax` closes new connections, and the fast port has a limit of its own.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
+use auth::Acl;
 use diagnostics::{
     Consumer, Departed, Diagnostics, LostBroker, Messages, NameServerFacts, Refusal, Tiered,
     UnreachableLeader,
@@ -160,6 +161,8 @@ pub(super) struct Broker {
     pub displaced: Vec<Process>,
     /// What its leader knows.
     pub tables: Option<Tables>,
+    /// The rules of the users who were recently refused a permission, by user.
+    pub acls: BTreeMap<String, Acl>,
     /// What could not be asked of the processes that responded.
     pub gaps: Vec<String>,
     /// The address of its Raft group, if that does not lead to it.

@@ -3,6 +3,7 @@
 mod consumers;
 mod disk_space;
 mod fixes;
+mod grants;
 mod group_address;
 mod groups;
 mod lag;

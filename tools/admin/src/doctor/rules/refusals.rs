@@ -6,7 +6,7 @@ use daemon::suggestion::nearest;
 use diagnostics::{Refusal, RefusalKind, SECOND_GROUP};
 use protocol::{RequestCode, topic};
 
-use super::Exam;
+use super::{Exam, grants};
 use crate::doctor::finding::Severity::{Error, Warning};
 use crate::doctor::finding::{Finding, Severity, Subject};
 use crate::doctor::snapshot::Broker;
@@ -56,6 +56,7 @@ pub(super) fn check(exam: &mut Exam<'_>) {
         let series = Series(refusals);
         match kind {
             RefusalKind::Login => logins(exam, &series),
+            RefusalKind::OldPassword => old_password(exam, &series),
             RefusalKind::Invalid => invalid(exam, &series),
             RefusalKind::UnknownTopic => unknown_topic(exam, &series),
             RefusalKind::UnknownGroup => unknown_group(exam, series),
@@ -73,7 +74,7 @@ pub(super) fn check(exam: &mut Exam<'_>) {
 /// What refusals of one kind must share to make one finding.
 fn key<'a>(server: Server<'a>, one: &'a Refusal) -> [&'a str; 3] {
     match one.kind {
-        RefusalKind::Login => [&one.user, "", ""],
+        RefusalKind::Login | RefusalKind::OldPassword => [&one.user, "", ""],
         RefusalKind::UnknownTopic => [&one.topic, "", ""],
         RefusalKind::UnknownGroup | RefusalKind::Registration => [&one.group, "", ""],
         RefusalKind::SendLimit => [&one.topic, &one.user, &one.code],
@@ -175,14 +176,28 @@ fn logins(exam: &mut Exam<'_>, series: &Series<'_>) {
     let severity = Warning.once(*ago_ms < exam.patience_ms * 6);
     let summary = series.facts("request", "refused");
     let finding = exam.add(severity, "refused-logins", Subject::server(who), summary).evidence(reason);
+    let of_brokers = series.0.iter().filter_map(|(server, one)| Some((server.broker()?, *one)));
+    let grants = grants::missing(of_brokers);
     if user.is_empty() {
         finding.advice("give these clients credentials.");
+    } else if !grants.is_empty() {
+        grants::advise(finding, user, &grants);
+    } else if series.brokers().any(|broker| broker.setting("aclEnable") == Some(true)) {
+        finding.advice("correct the clients' credentials, or their account in plainAclFile. Block hosts that you do not know.");
     } else if let Some(broker) = series.brokers().next() {
         finding
             .advice("correct the clients' credentials or the user's permissions. Block hosts that you do not know.")
             .mqadmin("getUser", &[("-b", &broker.address()), ("-u", user)])
             .mqadmin("getAcl", &[("-b", &broker.address()), ("-s", &format!("User:{user}"))]);
     }
+}
+
+/// During a correct change of a password, clients such as the console use the old one until their restart.
+fn old_password(exam: &mut Exam<'_>, series: &Series<'_>) {
+    let severity = Warning.once(series.0.iter().any(|(_, one)| one.lasted_ms >= exam.patience_ms * 6));
+    let subject = Subject::server(format!("user {}", series.last().user));
+    exam.add(severity, "old-password", subject, series.facts("request", "with the replaced password"))
+        .advice("the brokers refuse them. Give the clients on these hosts the new password, unless they have it by now.");
 }
 
 fn invalid(exam: &mut Exam<'_>, series: &Series<'_>) {

@@ -1,4 +1,5 @@
-//! Rules about a server that is open beside secured ones. A cluster that is open throughout is taken to be so on purpose.
+//! Rules about a server that is open beside secured ones, or accepts an old password. A cluster that is open throughout is taken to
+//! be so on purpose.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use super::replication::is_rolling;
 use super::{Exam, name_servers};
 use crate::doctor::finding::Severity::{Note, Warning};
 use crate::doctor::finding::Subject;
-use crate::doctor::snapshot::Broker;
+use crate::doctor::snapshot::{Broker, Process};
 use crate::doctor::words::list;
 
 const RULE: &str = "security-differs";
@@ -48,8 +49,10 @@ pub(super) fn check(exam: &mut Exam<'_>) {
     among_name_servers(exam, &AUTHENTICATION, |facts| facts.requires_authentication);
     among_name_servers(exam, &TLS, |facts| facts.requires_tls);
     open_routes(exam);
+    old_passwords_of_name_servers(exam);
     for broker in &exam.snapshot.brokers {
         open_raft_ports(exam, broker);
+        old_passwords_of_brokers(exam, broker);
     }
     for cluster in BTreeSet::from_iter(exam.snapshot.brokers.iter().map(|broker| &broker.cluster)) {
         for protection in [&AUTHENTICATION, &AUTHORIZATION, &TLS] {
@@ -79,6 +82,34 @@ fn open_routes(exam: &mut Exam<'_>) {
             "the name servers need no password, unlike the brokers, so any client may change routes";
         exam.add(Note, RULE, Subject::default(), summary)
             .advice("set authenticationEnabled=true on the name servers, as SECURITY.md describes.");
+    }
+}
+
+/// The doctor's own password is known to be the current one if a broker has checked and accepted it.
+fn old_passwords_of_name_servers(exam: &mut Exam<'_>) {
+    let snapshot = exam.snapshot;
+    if !snapshot.brokers.iter().any(|broker| broker.setting("authenticationEnabled") == Some(true)) {
+        return;
+    }
+    for (address, facts) in snapshot.name_server_facts() {
+        if let Some(key) = &facts.key_with_other_password {
+            let summary = format!("accepts another password than the brokers do, for the user in its {key}");
+            exam.add(Warning, "old-password", name_servers::subject(address), summary).advice(
+                "put the current password into that key on its machine, and restart the name server.",
+            );
+        }
+    }
+}
+
+fn old_passwords_of_brokers(exam: &mut Exam<'_>, broker: &Broker) {
+    let differs =
+        |process: &&Process| process.diagnostics.as_ref().is_some_and(|known| known.inner_password_differs);
+    let titles = Vec::from_iter(broker.processes.iter().filter(differs).map(Process::title));
+    if !titles.is_empty() {
+        let summary = format!("the brokers' own user has two valid passwords at {}", list(titles));
+        exam.add(Warning, "old-password", Subject::broker(&broker.name), summary)
+            .evidence("the password in innerClientAuthenticationCredentials differs from the stored one")
+            .advice("put the current password into that key and restart the broker, or store it with mqadmin updateUser.");
     }
 }
 

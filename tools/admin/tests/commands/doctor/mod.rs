@@ -1,5 +1,6 @@
 //! `mqadmin doctor`: each trouble is planted at real brokers with real clients, and must cause its finding and no other error.
 
+mod access;
 mod advice;
 mod cluster;
 mod dead_letters;

@@ -1,0 +1,115 @@
+//! The commands that would grant what a user was refused.
+//!
+//! Always true: a command names one resource, and no pattern. `createAcl` replaces the user's rule for that resource, so the command
+//! repeats the actions and the addresses that the rule allows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::net::IpAddr;
+
+use auth::{Acl, Action, Actions, Decision, PolicyEntry, PolicyType, Requested, Resource, ResourceType};
+use diagnostics::Refusal;
+
+use crate::doctor::finding::Finding;
+use crate::doctor::snapshot::Broker;
+
+/// The most commands of one finding.
+const COMMANDS_MAX: usize = 10;
+
+/// The rule that a user needs for one resource.
+#[derive(Default)]
+pub(super) struct Grant {
+    actions: BTreeSet<Action>,
+    /// Empty for all addresses.
+    hosts: BTreeSet<String>,
+    /// Whether it overrides a restriction that an administrator has written, or allows changes of the cluster.
+    needs_review: bool,
+}
+
+/// Grants by cluster and resource.
+pub(super) type Grants<'a> = BTreeMap<(&'a str, &'a str), Grant>;
+
+/// What these refusals of one user still lack.
+pub(super) fn missing<'a>(refusals: impl Iterator<Item = (&'a Broker, &'a Refusal)>) -> Grants<'a> {
+    let mut grants = Grants::new();
+    for (broker, refusal) in refusals {
+        let (Some(acl), Ok(host)) = (broker.acls.get(&refusal.user), refusal.host.parse::<IpAddr>()) else {
+            continue;
+        };
+        for (text, action) in &refusal.missing {
+            let (Some(resource), Some(action)) = (single_resource(text), Action::from_name(action)) else {
+                continue;
+            };
+            let wanted = Requested {
+                kind: resource.kind,
+                name: resource.name.as_str().into(),
+                actions: Actions::of(&[action]),
+            };
+            if acl.decide(&wanted, host) != Some(Decision::Allow) {
+                grants
+                    .entry((broker.cluster.as_str(), text.as_str()))
+                    .or_default()
+                    .add(acl, &resource, action, host);
+            }
+        }
+    }
+    grants
+}
+
+/// Gives a finding the advice and the commands for these grants.
+pub(super) fn advise(finding: &mut Finding, user: &str, grants: &Grants<'_>) {
+    finding.advice("correct the clients, or grant the permission if the user should have it:");
+    let subject = format!("User:{user}");
+    for ((cluster, resource), grant) in grants.iter().take(COMMANDS_MAX) {
+        let actions = Vec::from_iter(grant.actions.iter().map(|action| action.name())).join(",");
+        let hosts = Vec::from_iter(grant.hosts.iter().map(String::as_str)).join(",");
+        let mut options: Vec<(&str, &dyn Display)> =
+            vec![("-c", cluster), ("-s", &subject), ("-r", resource), ("-a", &actions), ("-d", &"Allow")];
+        if !hosts.is_empty() {
+            options.push(("-i", &hosts));
+        }
+        finding.mqadmin("createAcl", &options);
+        if grant.needs_review {
+            finding.commented_out().evidence(format!(
+                "the command for {resource} is a comment, because it overrides a Deny rule or a list of addresses, or allows changes of the cluster"
+            ));
+        }
+    }
+}
+
+impl Grant {
+    /// Adds an action that the ACL refuses to this host.
+    fn add(&mut self, acl: &Acl, resource: &Resource, action: Action, host: IpAddr) {
+        self.actions.insert(action);
+        self.needs_review |= resource.kind == ResourceType::Cluster && action == Action::Update;
+        // A migrated account has such a rule where its right for this resource was narrower than its default.
+        self.needs_review |= acl
+            .entries(PolicyType::Default)
+            .any(|entry| entry.resource == *resource && entry.decision == Decision::Deny);
+        for entry in
+            acl.entries(PolicyType::Custom).filter(|entry| entry.resource.has(resource.kind, &resource.name))
+        {
+            if entry.resource == *resource && entry.decision == Decision::Allow {
+                self.keep(entry, host);
+            } else {
+                self.needs_review |= entry.decision == Decision::Deny || !entry.hosts.is_empty();
+            }
+        }
+    }
+
+    /// Keeps what the replaced rule allows, and admits this host.
+    fn keep(&mut self, replaced: &PolicyEntry, host: IpAddr) {
+        self.actions.extend(&replaced.actions);
+        self.hosts.extend(replaced.hosts.iter().map(|range| range.text().to_owned()));
+        if !replaced.hosts.is_empty() && !replaced.hosts.iter().any(|range| range.has(host)) {
+            self.hosts.insert(host.to_string());
+            self.needs_review = true;
+        }
+    }
+}
+
+/// The name comes from a client, and must not become a pattern, a list or another name in `createAcl`.
+fn single_resource(text: &str) -> Option<Resource> {
+    let is_special = |one: char| matches!(one, '*' | ',') || one.is_whitespace() || one.is_control();
+    Resource::parse(text).filter(|resource| !resource.name.is_empty() && !text.contains(is_special))
+}
