@@ -6,6 +6,7 @@ mod disk;
 mod error;
 mod faults;
 mod file_lock;
+mod file_map;
 mod group_flush;
 mod mapped;
 mod mem;

@@ -1,14 +1,12 @@
-//! The product's only module with `unsafe`: a file's bytes as shared `Bytes` over a read-only map, and hints to kernel and
-//! processor about them.
+//! The product's only module with `unsafe`: a read-only map of a file, and hints to kernel and processor about its bytes.
 #![allow(unsafe_code)]
 
 use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io;
-use std::sync::Arc;
+use std::ops::Range;
 
-use bytes::Bytes;
-use memmap2::{Mmap, MmapOptions};
+use memmap2::{Mmap, MmapOptions, UncheckedAdvice};
 
 use crate::platform;
 
@@ -18,17 +16,22 @@ unsafe extern "C" {
     fn mincore(start: *mut c_void, len: usize, pages: *mut u8) -> c_int;
 }
 
-/// Maps the first `len` bytes of `file`. The map lives as long as any slice of the result does, even after the file is unlinked.
-/// It holds a clone of `maps` for that time.
-pub(crate) fn map(file: &File, len: usize, maps: &Arc<()>) -> io::Result<Bytes> {
+/// Maps the first `len` bytes of `file`. The map stays valid after the file is unlinked.
+pub(crate) fn map(file: &File, len: usize) -> io::Result<Mmap> {
     // Its bytes could change while a reader holds them. `Segments` hands out ranges that were written before, and writes such a
     // range again in one case only: behind `Segments::truncate`, which a log's owner calls for a tail that was never shown to a
     // client. Slices of that tail exist in one place, the queue of bytes for another replica, from where the kernel copies them
     // to a socket; the replica's checksum refuses bytes that were mixed. A repair (`Segments::repair`) replaces the file by a
     // copy. Without room for one, it changes the bytes that the disk has changed before, and that fail a reader's checksum. A
     // file is made shorter only while it has no map.
-    let map = unsafe { MmapOptions::new().len(len).map(file)? };
-    Ok(Bytes::from_owner(Map { map, _counted: maps.clone() }))
+    unsafe { MmapOptions::new().len(len).map(file) }
+}
+
+/// Removes the pages of a range from the process's page tables. They stay in the page cache. A failure costs only memory.
+pub(crate) fn unmap_pages(map: &Mmap, range: Range<usize>) {
+    assert!(range.end <= map.len(), "the range is inside the map");
+    // SAFETY: all maps come from `map`, so they are shared and read-only. The next access gets the same bytes from the file.
+    let _ = unsafe { map.unchecked_advise_range(UncheckedAdvice::DontNeed, range.start, range.len()) };
 }
 
 /// Has the kernel read these bytes of a map into memory, and returns whether it did. If the disk cannot read them, this returns
@@ -70,15 +73,4 @@ pub fn prefetch(bytes: &[u8]) {
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = (bytes, CACHE_LINE);
-}
-
-struct Map {
-    map: Mmap,
-    _counted: Arc<()>,
-}
-
-impl AsRef<[u8]> for Map {
-    fn as_ref(&self) -> &[u8] {
-        &self.map
-    }
 }

@@ -106,7 +106,7 @@ mod tests {
     fn a_part_is_held_as_far_as_there_is_data() {
         let mut file = tempfile::tempfile().unwrap();
         std::io::Write::write_all(&mut file, &[7; 4 * PART_BYTES]).unwrap();
-        let map = mapped::map(&file, 4 * PART_BYTES, &std::sync::Arc::default()).unwrap();
+        let map = mapped::map(&file, 4 * PART_BYTES).unwrap();
         let populated = Populated::default();
         let begin = PART_BYTES + 10;
         assert!(!populated.holds(&(begin..begin + 1)));

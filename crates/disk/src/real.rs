@@ -7,15 +7,15 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 use rustix::io::Errno;
 
 use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Space, boot_id};
 use crate::file_lock::FileLock;
+use crate::file_map::{FileMap, PROCESS_BUDGET};
 use crate::mapped;
 use crate::planted::{Bug, planted};
 use crate::platform;
@@ -95,9 +95,7 @@ impl Disk for RealDisk {
         };
         Ok(Arc::new(RealFile {
             file: options.open(path)?,
-            map: RwLock::default(),
-            maps: Arc::default(),
-            populated: OnceLock::new(),
+            map: FileMap::new(&PROCESS_BUDGET),
             written: AtomicU64::new(0),
         }))
     }
@@ -207,12 +205,7 @@ fn describe(name: String, metadata: &fs::Metadata) -> io::Result<DirectoryEntry>
 #[derive(Debug)]
 struct RealFile {
     file: File,
-    /// The whole file as it was when it was last mapped; empty until the first `read_bytes`.
-    map: RwLock<Bytes>,
-    /// Each map of the file holds a clone.
-    maps: Arc<()>,
-    /// Which parts of the map are safe to touch. Most files are never mapped.
-    populated: OnceLock<Box<Populated>>,
+    map: FileMap,
     /// Where the furthest write ends; 0 before the first.
     written: AtomicU64,
 }
@@ -238,25 +231,19 @@ impl RealFile {
         }
         let start = usize::try_from(position).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let end = start.checked_add(len).ok_or(io::ErrorKind::UnexpectedEof)?;
-        let populated = self.populated.get_or_init(Box::default);
-        let known = {
-            let map = self.map.read();
-            if end <= map.len() && populated.holds(&(start..end)) {
-                return Ok(Some(map.slice(start..end)));
-            }
-            Some(map.clone()).filter(|map| end <= map.len())
-        };
-        // The lock is free meanwhile, because the disk may be slow.
-        let map = known.map_or_else(|| self.map_up_to(end), Ok)?;
+        if let Some(bytes) = self.map.populated(start..end) {
+            return Ok(Some(bytes));
+        }
+        let view = self.map.view(&self.file, &(start..end))?;
         let data_end = self.data_end();
-        let around = Populated::around(&map, &(start..end), data_end);
+        let around = Populated::around(&view.bytes, &(start..end), data_end);
         // The last page reaches beyond the end of a file that another program has cut. A later page cannot be populated then.
         let has_later_page = around.end > end.next_multiple_of(mapped::page_bytes());
-        if !may_populate(&map[around]) {
+        if !may_populate(&view.bytes[around]) {
             return Ok(None);
         }
-        if (has_later_page || self.len()? >= end as u64) && populated.hold(&map, &(start..end), data_end) {
-            return Ok(Some(map.slice(start..end)));
+        if (has_later_page || self.len()? >= end as u64) && view.populate(&(start..end), data_end) {
+            return Ok(Some(view.bytes.slice(start..end)));
         }
         // A copy returns the disk's error. Where maps cannot be populated it is the only way to read.
         let mut copy = vec![0; len];
@@ -264,25 +251,6 @@ impl RealFile {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(Some(copy.into()))
-    }
-
-    /// Drops this handle's map, and returns whether that was the last one.
-    fn unmap(&self) -> bool {
-        *self.map.write() = Bytes::new();
-        Arc::strong_count(&self.maps) == 1
-    }
-
-    /// Maps the file as it is now; a file that grew since is mapped again, old slices keep the old map.
-    fn map_up_to(&self, end: usize) -> io::Result<Bytes> {
-        let mut map = self.map.write();
-        if map.len() < end {
-            let len = usize::try_from(self.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
-            if len < end {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            *map = mapped::map(&self.file, len, &self.maps)?;
-        }
-        Ok(map.clone())
     }
 }
 
@@ -377,11 +345,7 @@ impl DiskFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let map = self.map.read();
-        if len < map.len() as u64 {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a mapped file is not made shorter"));
-        }
-        self.file.set_len(len)
+        self.map.set_len(&self.file, len)
     }
 
     fn release(&self, bytes: u64) -> io::Result<Released> {
@@ -390,7 +354,7 @@ impl DiskFile for RealFile {
         if metadata.nlink() > 0 {
             return Ok(Released::All);
         }
-        if !self.unmap() {
+        if !self.map.close() {
             return Ok(Released::Nothing);
         }
         let left = metadata.len().saturating_sub(bytes);

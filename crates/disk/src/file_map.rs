@@ -1,0 +1,335 @@
+//! The map of a file, and the budget that bounds what all maps of a process keep resident (docs/adr/0093).
+//!
+//! Readers charge the budget for each stretch of a map that they use. A worker unmaps the pages of the oldest stretches, and closes
+//! a map that has none left. The pages stay in the page cache. Always true: bytes that a reader holds stay valid, and the budget
+//! never leaves it to a reader to close a map.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use bytes::Bytes;
+use memmap2::Mmap;
+use parking_lot::{Mutex, RwLock};
+use runtime::{Next, Runtime, Wake, Work, Worker};
+
+use crate::mapped;
+use crate::populated::Populated;
+
+/// What one page table covers. Reading a single byte can make the kernel map all of it.
+const STRETCH_BYTES: usize = 2 << 20;
+/// The worker unmaps so many stretches in one step.
+const STEP_STRETCHES: usize = 8;
+
+/// Page tables belong to the process, so all its files share one budget.
+pub(crate) static PROCESS_BUDGET: MapBudget = MapBudget::new(256 << 20);
+
+/// Where a file keeps its open map.
+type Slot = RwLock<Option<View>>;
+
+/// The map of one file, which is opened whenever a read needs it.
+#[derive(Debug)]
+pub(crate) struct FileMap {
+    slot: Arc<Slot>,
+    /// Each map of the file holds a clone.
+    users: Arc<()>,
+    budget: &'static MapBudget,
+}
+
+/// A handle that keeps a map open.
+#[derive(Debug, Clone)]
+pub(crate) struct View {
+    map: Arc<Map>,
+    /// The whole file as it was when it was mapped. These bytes and all their slices share one reference to the map.
+    pub(crate) bytes: Bytes,
+}
+
+#[derive(Debug)]
+struct Map {
+    memory: Mmap,
+    populated: Populated,
+    /// For each stretch, whether the budget lists it.
+    charged: Box<[AtomicBool]>,
+    budget: &'static MapBudget,
+    slot: Weak<Slot>,
+    _user: Arc<()>,
+}
+
+/// Limits the stretches whose pages stay mapped.
+#[derive(Debug)]
+pub(crate) struct MapBudget {
+    stretches_max: usize,
+    /// Maps and the numbers of their stretches, oldest first.
+    charged: Mutex<VecDeque<(Weak<Map>, usize)>>,
+    /// Maps without a charged stretch that readers still hold. Locked during a step of the worker.
+    held: Mutex<Vec<Weak<Map>>>,
+    /// Starts when the budget is first exceeded.
+    worker: Mutex<Option<Worker>>,
+}
+
+impl FileMap {
+    pub(crate) fn new(budget: &'static MapBudget) -> Self {
+        Self { slot: Arc::default(), users: Arc::default(), budget }
+    }
+
+    /// These bytes, if they were populated a moment ago.
+    pub(crate) fn populated(&self, range: Range<usize>) -> Option<Bytes> {
+        let slot = self.slot.read();
+        let View { map, bytes } = slot.as_ref()?;
+        (range.end <= bytes.len() && map.populated.holds(&range)).then(|| bytes.slice(range))
+    }
+
+    /// A map that covers `range`. A file that has grown is mapped again, and old slices keep the old map.
+    pub(crate) fn view(&self, file: &File, range: &Range<usize>) -> io::Result<View> {
+        let open = self.slot.read().clone().filter(|view| range.end <= view.bytes.len());
+        let view = open.map_or_else(|| self.open(file, range.end), Ok)?;
+        // The worker finds a map only through its stretches, and the caller may populate none.
+        view.charge(range.start / STRETCH_BYTES);
+        Ok(view)
+    }
+
+    /// Sets the size of the file, unless that would truncate its map.
+    pub(crate) fn set_len(&self, file: &File, len: u64) -> io::Result<()> {
+        let slot = self.slot.read();
+        if slot.as_ref().is_some_and(|view| len < view.bytes.len() as u64) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a mapped file is not made shorter"));
+        }
+        file.set_len(len)
+    }
+
+    /// Drops the open map, and returns whether the file has no map left.
+    pub(crate) fn close(&self) -> bool {
+        *self.slot.write() = None;
+        Arc::strong_count(&self.users) == 1
+    }
+
+    fn open(&self, file: &File, end: usize) -> io::Result<View> {
+        let mut slot = self.slot.write();
+        if let Some(view) = slot.as_ref().filter(|view| end <= view.bytes.len()) {
+            return Ok(view.clone());
+        }
+        let len = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
+        if len < end {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let map = Map {
+            memory: mapped::map(file, len)?,
+            populated: Populated::default(),
+            charged: (0..len.div_ceil(STRETCH_BYTES)).map(|_| AtomicBool::new(false)).collect(),
+            budget: self.budget,
+            slot: Arc::downgrade(&self.slot),
+            _user: Arc::clone(&self.users),
+        };
+        Ok(slot.insert(View::of(&Arc::new(map))).clone())
+    }
+}
+
+impl View {
+    fn of(map: &Arc<Map>) -> Self {
+        struct Owner(Arc<Map>);
+
+        impl AsRef<[u8]> for Owner {
+            fn as_ref(&self) -> &[u8] {
+                &self.0.memory
+            }
+        }
+
+        Self { map: Arc::clone(map), bytes: Bytes::from_owner(Owner(Arc::clone(map))) }
+    }
+
+    /// As [`Populated::hold`], one stretch at a time, so that the budget also bounds a read that is larger than itself.
+    pub(crate) fn populate(&self, range: &Range<usize>, data_end: usize) -> bool {
+        (range.start / STRETCH_BYTES..range.end.div_ceil(STRETCH_BYTES)).all(|stretch| {
+            self.charge(stretch);
+            let start = stretch * STRETCH_BYTES;
+            let piece = range.start.max(start)..range.end.min(start + STRETCH_BYTES);
+            self.map.populated.hold(&self.bytes, &piece, data_end)
+        })
+    }
+
+    fn charge(&self, stretch: usize) {
+        let is_charged = &self.map.charged[stretch];
+        if !is_charged.load(Relaxed) && !is_charged.swap(true, Relaxed) {
+            self.map.budget.add(&self.map, stretch);
+        }
+    }
+}
+
+impl Map {
+    /// Unmaps the pages of all stretches that are not charged, and returns whether that was the whole map. That includes those
+    /// of earlier steps, because a reader that holds bytes maps their pages again when it touches them.
+    fn unmap_uncharged(&self) -> bool {
+        let charged: Vec<bool> = self.charged.iter().map(|is_charged| is_charged.load(Relaxed)).collect();
+        let mut start = 0;
+        for run in charged.chunk_by(|one, next| one == next) {
+            let end = self.memory.len().min(start + run.len() * STRETCH_BYTES);
+            if !run[0] {
+                mapped::unmap_pages(&self.memory, start..end);
+            }
+            start = end;
+        }
+        !charged.contains(&true)
+    }
+
+    /// Takes the map from its file, unless a reader holds it. Most kernels free its page tables only when it is closed.
+    fn close_if_unused(self: Arc<Self>) {
+        let Some(slot) = self.slot.upgrade() else { return };
+        let mut slot = slot.write();
+        let was_open = slot.take_if(|view| Arc::ptr_eq(&view.map, &self)).is_some();
+        if was_open && Arc::strong_count(&self) > 1 {
+            *slot = Some(View::of(&self));
+        }
+    }
+}
+
+impl MapBudget {
+    const fn new(bytes_max: usize) -> Self {
+        Self {
+            stretches_max: bytes_max / STRETCH_BYTES,
+            charged: Mutex::new(VecDeque::new()),
+            held: Mutex::new(Vec::new()),
+            worker: Mutex::new(None),
+        }
+    }
+
+    fn add(&'static self, map: &Arc<Map>, stretch: usize) {
+        let mut charged = self.charged.lock();
+        charged.push_back((Arc::downgrade(map), stretch));
+        if charged.len() <= self.stretches_max {
+            return;
+        }
+        drop(charged);
+        let mut worker = self.worker.lock();
+        match &*worker {
+            Some(worker) => worker.wake(),
+            // If no thread can start now, the next stretch tries again.
+            None => *worker = Runtime::system().spawn("disk-unmap", &Wake::default(), self).ok(),
+        }
+    }
+
+    /// Unmaps the oldest stretches. Returns false if the budget was not exceeded.
+    fn unmap_oldest(&self) -> bool {
+        let mut held = self.held.lock();
+        let oldest: Vec<_> = {
+            let mut charged = self.charged.lock();
+            if charged.len() <= self.stretches_max {
+                return false;
+            }
+            charged.drain(..STEP_STRETCHES).collect()
+        };
+        let mut maps: Vec<Arc<Map>> = held.drain(..).filter_map(|map| map.upgrade()).collect();
+        for (map, stretch) in oldest {
+            let Some(map) = map.upgrade() else { continue };
+            map.charged[stretch].store(false, Relaxed);
+            if !maps.iter().any(|listed| Arc::ptr_eq(listed, &map)) {
+                maps.push(map);
+            }
+        }
+        for map in maps {
+            if map.unmap_uncharged() {
+                held.push(Arc::downgrade(&map));
+                map.close_if_unused();
+            }
+        }
+        true
+    }
+}
+
+impl Work for &'static MapBudget {
+    fn step(&mut self, _now: Instant) -> Next {
+        if self.unmap_oldest() { Next::Now } else { Next::Woken }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use tempfile::NamedTempFile;
+
+    use super::*;
+
+    const BUDGET_BYTES: usize = STEP_STRETCHES * STRETCH_BYTES;
+    const FILE_BYTES: usize = 3 * BUDGET_BYTES + 100;
+
+    struct MappedFile {
+        file: NamedTempFile,
+        map: FileMap,
+    }
+
+    impl MappedFile {
+        /// Two files that share a budget.
+        fn pair() -> [Self; 2] {
+            let budget: &MapBudget = Box::leak(Box::new(MapBudget::new(BUDGET_BYTES)));
+            [(); 2].map(|()| {
+                let file = NamedTempFile::new().unwrap();
+                file.as_file().set_len(FILE_BYTES as u64).unwrap();
+                file.as_file().write_all_at(b"record", 0).unwrap();
+                Self { file, map: FileMap::new(budget) }
+            })
+        }
+
+        /// Reads the file's beginning, and lets the worker finish after each stretch.
+        fn read(&self, len: usize) -> Bytes {
+            let view = self.map.view(self.file.as_file(), &(0..len)).unwrap();
+            for start in (0..len).step_by(STRETCH_BYTES) {
+                let piece = start..len.min(start + STRETCH_BYTES);
+                view.populate(&piece, usize::MAX);
+                touch(&view.bytes[piece]);
+                while self.map.budget.unmap_oldest() {}
+            }
+            view.bytes.slice(..len)
+        }
+
+        /// As the kernel counts them; `None` if the file has no map.
+        fn resident_bytes(&self) -> Option<usize> {
+            let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+            let (_, own) = maps.split_once(self.file.path().file_name()?.to_str()?)?;
+            let kib = own.split_once("Rss:")?.1.split_whitespace().next()?;
+            Some(kib.parse::<usize>().unwrap() << 10)
+        }
+    }
+
+    fn touch(bytes: &[u8]) {
+        std::hint::black_box(bytes.iter().step_by(mapped::page_bytes()).max());
+    }
+
+    #[test]
+    fn reads_within_the_budget_stay_mapped_and_start_no_thread() {
+        let [file, _] = MappedFile::pair();
+        assert_eq!(file.read(BUDGET_BYTES).as_ptr(), file.read(BUDGET_BYTES).as_ptr());
+        assert!(file.resident_bytes().is_some());
+        assert!(file.map.budget.worker.lock().is_none());
+    }
+
+    #[test]
+    fn a_replay_stays_within_the_budget_and_closes_the_maps_that_it_has_passed() {
+        let [first, second] = MappedFile::pair();
+        first.read(FILE_BYTES);
+        assert!(first.resident_bytes().unwrap() <= BUDGET_BYTES);
+        second.read(FILE_BYTES);
+        assert_eq!(first.resident_bytes(), None);
+        assert_eq!(first.read(6), b"record"[..]);
+    }
+
+    #[test]
+    fn held_bytes_stay_valid_without_their_pages_and_their_reader_closes_no_map() {
+        let [first, second] = MappedFile::pair();
+        let held = first.read(FILE_BYTES);
+        for _ in 0..2 {
+            second.read(FILE_BYTES);
+            assert_eq!(first.resident_bytes(), Some(0));
+            assert!(held.starts_with(b"record"));
+            touch(&held);
+        }
+        assert!(first.map.set_len(first.file.as_file(), 1).is_err());
+        drop(held);
+        assert!(first.resident_bytes().is_some());
+        second.read(FILE_BYTES);
+        assert_eq!(first.resident_bytes(), None);
+    }
+}
