@@ -134,3 +134,46 @@ fn a_log_described_to_its_end_goes_on_behind_it_and_one_without_checkpoints_is_r
     disk.remove_dir_all(Path::new("/raft/recovery_checkpoints")).unwrap();
     assert!(matches!(open(&disk), Err(LogError::Damaged { .. })));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_cold_start_reads_one_header_of_each_segment_and_nothing_around_it() {
+    use disk::{OpenHow, RealDisk};
+
+    use crate::storage::recovery::Recovered;
+
+    const COUNT: u64 = 8;
+    const BYTES: u64 = 1 << 20;
+    let memory = MemDisk::new();
+    let log = open_sized(Runtime::system(), &memory, BYTES, FlushMode::Sync, Box::new(|_| {})).unwrap();
+    for index in 0..2 * COUNT {
+        let entry = NewEntry { id: id(1, index), content: records(7, 400_000) };
+        log.append(vec![entry], &mut Nothing, |_| {}).unwrap();
+    }
+    log.flush().unwrap();
+    log.save_checkpoints().unwrap();
+    let home = tempfile::tempdir().unwrap();
+    let copy = |start: u64| {
+        let file = RealDisk.open(&home.path().join(format!("{start:020}")), OpenHow::CreateNew).unwrap();
+        file.write_at(0, &log.segments.read(start, BYTES as usize).unwrap()).unwrap();
+        file.sync_data().unwrap();
+        file
+    };
+    let files: Vec<_> = (0..COUNT).map(|nth| copy(nth * BYTES)).collect();
+    let read_bytes = || -> u64 {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(0)
+    };
+    let start = |_| {
+        files.iter().for_each(|file| file.evict(0, BYTES as usize));
+        let segments = Segments::open(Arc::new(RealDisk), home.path().into(), BYTES).unwrap();
+        let mut found = Recovered::at(Start::at(0));
+        let before = read_bytes();
+        log.checkpoints.advance(&segments, &mut found).unwrap();
+        assert_eq!(found.end, log.end());
+        read_bytes() - before
+    };
+    // The first start also loads the program's code. A page has at most 64 KiB, which is half of the usual read-ahead.
+    let cost = (0..3).map(start).min().unwrap();
+    assert!(cost <= COUNT * (64 << 10), "{cost} bytes");
+}

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::LogError;
 use crate::storage::codec;
-use crate::storage::entry_header::{EntryHeader, EntryId};
+use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryHeader, EntryId};
 use crate::storage::index::Points;
 use crate::storage::log::Log;
 use crate::storage::recovery::{Recovered, Start, first_bad, header_at, skip_filler};
@@ -155,10 +155,11 @@ impl RecoveryCheckpoint {
         begins && is_newer && self.end > found.end
     }
 
-    /// Whether the log still holds the checkpoint's last entry.
+    /// Whether the log still holds the checkpoint's last entry. A start asks this for every segment, so the disk must not read ahead.
     fn agrees_with(&self, segments: &Segments) -> bool {
+        let header = segments.read_exactly(self.last_position, ENTRY_HEADER_BYTES);
         segments.end() >= self.end
-            && header_at(segments, self.last_position).ok().flatten().is_some_and(|found| {
+            && header.ok().and_then(|bytes| EntryHeader::decode(&bytes)).is_some_and(|found| {
                 found.id == self.last
                     && found.crc == self.last_crc
                     && found.position == self.last_position
