@@ -66,7 +66,7 @@ const CUT: u64 = 2 * SEGMENT_BYTES;
 async fn segmented(test: &TestReplica) -> RaftLog {
     let (log, _) = test.start(FlushMode::Sync).await.unwrap();
     let newest = log.replica.log.segments().segment_start(log.replica.log.end());
-    let kept = || Some(log.replica.snapshots.boundaries_before(newest).first()?.next_position);
+    let kept = || Some(log.replica.snapshots.boundary_before(newest)?.next_position);
     until("everything is applied", || (log.applied().0 == Some(60)).then_some(())).await;
     until("the boundaries are kept", || kept().filter(|kept| *kept == newest)).await;
     log
@@ -82,7 +82,7 @@ fn made() -> TestReplica {
 async fn retention_hides_what_an_earlier_call_left_visible_before_it_unlinks_segments() {
     let log = segmented(&made()).await;
     // As if that call had ended between the snapshot and the purge.
-    let boundary = log.replica.snapshots.boundaries_before(CUT).remove(0);
+    let boundary = log.replica.snapshots.boundary_before(CUT).unwrap();
     log.replica.snapshots.save(&boundary).unwrap();
     log.expire_before(CUT).await.unwrap();
     assert_eq!((log.first_position(), log.replica.log.beginning().position), (CUT, CUT));

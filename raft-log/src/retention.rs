@@ -23,9 +23,9 @@ impl RaftLog {
             // What lies before the first entry needs no snapshot: a classic store, or segments that were copied.
             let prefix_end = log.segments().segment_start(log.manifest().first_position);
             let (replica, limit) = (self.replica.clone(), position);
-            let boundaries = self.block(move || replica.snapshots.boundaries_before(limit)).await?;
+            let boundary = self.block(move || replica.snapshots.boundary_before(limit)).await?;
             let mut drop_to = position.min(prefix_end);
-            if let Some(snapshot) = boundaries.into_iter().next()
+            if let Some(snapshot) = boundary
                 && let Some(last) = snapshot.last
             {
                 drop_to = snapshot.next_position;

@@ -21,7 +21,7 @@ pub fn expire_stopped(
     let mut file = ManifestFile::open(&config.runtime, &**disk, directory, &shape, segments)?;
     let manifest = file.manifest.clone();
     let snapshots = Snapshots::open(Arc::clone(disk), directory.join("snapshots"), false)?;
-    let boundary = snapshots.boundaries_before(before).into_iter().next();
+    let boundary = snapshots.boundary_before(before);
     let Some(boundary) = boundary.filter(|found| found.next_position > manifest.first_position) else {
         return Err(GroupError::Deleted { before });
     };

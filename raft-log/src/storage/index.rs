@@ -17,21 +17,21 @@ pub(crate) type Points = Vec<(u64, u64)>;
 /// Positions by index.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// Index and position, rising; the first entry always has a point.
-    points: Vec<(u64, u64)>,
+    /// Index and position, rising; the first entry always has a point. A large log has millions, which a purge must not move.
+    points: VecDeque<(u64, u64)>,
     /// Positions of the last entries.
     dense: VecDeque<u64>,
     /// The index of the first of them.
     dense_from: u64,
     /// Index and position of every membership entry, rising: there are few.
-    memberships: Vec<(u64, u64)>,
+    memberships: VecDeque<(u64, u64)>,
 }
 
 impl Index {
     /// Notes that entry `index` begins at `position`.
     pub(crate) fn push(&mut self, index: u64, position: u64, is_membership: bool) {
-        if self.points.last().is_none_or(|(_, last)| position >= last + POINT_BYTES) {
-            self.points.push((index, position));
+        if self.points.back().is_none_or(|(_, last)| position >= last + POINT_BYTES) {
+            self.points.push_back((index, position));
         }
         if self.dense.is_empty() {
             self.dense_from = index;
@@ -42,7 +42,7 @@ impl Index {
             self.dense_from += 1;
         }
         if is_membership {
-            self.memberships.push((index, position));
+            self.memberships.push_back((index, position));
         }
     }
 
@@ -65,10 +65,10 @@ impl Index {
 
     /// The points and the memberships between two positions.
     pub(crate) fn between(&self, from: u64, to: u64) -> (Points, Points) {
-        let pick = |all: &[(u64, u64)]| {
+        let pick = |all: &VecDeque<(u64, u64)>| -> Points {
             let start = all.partition_point(|(_, position)| *position < from);
             let end = all.partition_point(|(_, position)| *position < to);
-            all[start..end.max(start)].to_vec()
+            all.range(start..end.max(start)).copied().collect()
         };
         (pick(&self.points), pick(&self.memberships))
     }
@@ -104,7 +104,7 @@ impl Index {
         let drop = self.points.partition_point(|(index, _)| *index <= first);
         self.points.drain(..drop);
         if !is_empty {
-            self.points.insert(0, (first, position));
+            self.points.push_front((first, position));
         }
         let drop = (first.saturating_sub(self.dense_from) as usize).min(self.dense.len());
         self.dense.drain(..drop);

@@ -135,12 +135,12 @@ impl Snapshots {
         Ok(())
     }
 
-    /// The snapshots at boundaries up to `position`, newest first.
-    pub(crate) fn boundaries_before(&self, position: u64) -> Vec<Arc<Snapshot>> {
+    /// The newest readable snapshot at a boundary up to `position`.
+    pub(crate) fn boundary_before(&self, position: u64) -> Option<Arc<Snapshot>> {
         let paths: Vec<PathBuf> =
             self.boundaries.lock().range(..=position).rev().map(|(_, path)| path.clone()).collect();
         let read = |path: &PathBuf| read_or_bak(&*self.disk, path, parse).ok().flatten();
-        paths.iter().filter_map(read).collect()
+        paths.iter().find_map(read)
     }
 
     /// The size of the largest file.
