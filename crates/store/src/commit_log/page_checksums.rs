@@ -82,6 +82,18 @@ impl PageChecksums {
             && pages.flat_map(|page| (crc_fast::checksum(CRC, page) as u32).to_be_bytes()).eq(known)
     }
 
+    /// Removes the files of deleted segments.
+    pub(crate) fn trim(&self, log_start: u64) {
+        let first = log_start / FILE_BYTES * FILE_BYTES;
+        for file in self.disk.list(&self.directory).unwrap_or_default() {
+            if file.name.parse::<u64>().is_ok_and(|start| start < first)
+                && let Err(error) = self.disk.remove(&self.directory.join(&file.name))
+            {
+                tracing::debug!(%error, name = file.name, "cannot remove the checksums of deleted pages");
+            }
+        }
+    }
+
     fn extend(&self, run: &mut Run, mut bytes: &[u8]) {
         let mut digest = Digest::new_with_init_state(CRC, run.state);
         while !bytes.is_empty() {
@@ -104,7 +116,6 @@ impl PageChecksums {
         let write = || -> io::Result<()> {
             if !self.disk.exists(&path) {
                 self.disk.make_dirs(&self.directory)?;
-                self.remove_expired()?;
             }
             self.disk.open(&path, OpenHow::Create)?.write_at(at, &run.unwritten)
         };
@@ -114,16 +125,6 @@ impl PageChecksums {
             tracing::debug!(%error, path = %path.display(), "cannot save the checksums of pages");
         }
         run.unwritten.clear();
-    }
-
-    fn remove_expired(&self) -> io::Result<()> {
-        let first = self.segments.start() / FILE_BYTES * FILE_BYTES;
-        for file in self.disk.list(&self.directory)? {
-            if file.name.parse::<u64>().is_ok_and(|start| start < first) {
-                self.disk.remove(&self.directory.join(file.name))?;
-            }
-        }
-        Ok(())
     }
 
     /// The file with the checksum of the page that holds a position, and its place there.

@@ -416,6 +416,7 @@ impl Maintenance {
             trim_queue(&self.state.segments, queue)?;
         }
         self.state.light.trim(start);
+        self.state.page_checksums.trim(start);
         self.state.trimmed_to.store(start, Ordering::Release);
         self.trim_index(start)
     }

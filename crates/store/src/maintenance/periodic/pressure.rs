@@ -63,7 +63,7 @@ pub(crate) fn expired_before(state: &StoreState, limit: u64) -> u64 {
 
 /// The time of the entry that begins a segment, or of its first message if a classic store wrote it.
 pub(crate) fn time_of(segments: &Segments, start: u64) -> Option<i64> {
-    let head = segments.read(start, ENTRY_HEADER_BYTES).ok()?;
+    let head = segments.read_exactly(start, ENTRY_HEADER_BYTES).ok()?;
     if head[4..8] == MAGIC_ENTRY.to_be_bytes() {
         // The time is the last word of an entry's header.
         return head.last_chunk().map(|time| i64::from_be_bytes(*time));
