@@ -10,7 +10,7 @@ use protocol::header::{
     ViewMessageRequestHeader,
 };
 use runtime::Pool;
-use store::{KeyQuery, MessageStore, StoreError};
+use store::{KeyQuery, KeyScope, MessageStore, StoreError};
 
 use crate::client::Clients;
 use crate::config::LiveConfig;
@@ -57,9 +57,13 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
     let asked = usize::try_from(header.max_num).unwrap_or(0);
     let asked = if is_unique { queries.config.get().store.query_max as usize } else { asked };
     let (header, count_max) = (Arc::new(header), asked.clamp(1, MESSAGES_MAX));
+    let scope = scope_of(&request)?;
+    let searches_from = scope.positions.start;
+    // A search in pages gets tiered storage as a last page of its own, which ends at position 0.
+    let is_local_page = scope.files_max < u64::MAX && scope.positions.end > 0;
     let (store, asked) = (Arc::clone(&queries.store), Arc::clone(&header));
     let locally = move || {
-        let mut found = store.query(&query_of(&asked, count_max))?;
+        let mut found = store.query_in(&query_of(&asked, count_max), &scope)?;
         found.messages =
             found.messages.into_iter().map(|found| store.with_place(found)).collect::<Result<_, _>>()?;
         Ok::<_, StoreError>(found)
@@ -67,7 +71,10 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
     let mut found = read_in(&queries.workers, request.caller.number(), locally).await?;
     let room = if is_unique && !found.messages.is_empty() { 0 } else { count_max - found.messages.len() };
     let mut failure = None;
-    if room > 0 {
+    let has_older = searches_from < queries.store.commit_log_min();
+    if has_older && is_local_page {
+        found.next_before.get_or_insert(0);
+    } else if has_older && room > 0 {
         let (tiered, before) = (Arc::clone(&queries.tiered), queries.store.commit_log_min());
         let older = async move { tiered.query(&query_of(&header, room), before).await };
         let (older, error) = match queries.tiered.bucket() {
@@ -77,7 +84,7 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
         found.messages.extend(older);
         failure = error;
     }
-    if found.messages.is_empty() {
+    if found.messages.is_empty() && found.next_before.is_none() {
         return Err(failure.map_or(BrokerError::QueryEmpty, BrokerError::from));
     }
     let mut body = BytesMut::new();
@@ -93,8 +100,29 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
     };
     // What was found is worth a response without the rest.
     let mut response = success();
+    if let Some(position) = found.next_before {
+        response = response.with_ext("nextSearchBefore", &position.to_string());
+    }
     response.remark = failure.map(|error| format!("the result is partial: {error}"));
     Ok(response.with_header(&header).with_body(body.freeze()))
+}
+
+/// The fields with which Trireme's tools limit a query (docs/adr/0093). RocketMQ's clients send none of them.
+fn scope_of(request: &Request) -> Result<KeyScope, BrokerError> {
+    let fields = &request.command.ext_fields;
+    let number = |name: &'static str, default: u64| {
+        let Some(text) = fields.get(name) else { return Ok(default) };
+        text.parse().map_err(|_| BrokerError::Parameter {
+            name,
+            value: text.chars().take(64).collect(),
+            allowed: "a number that is not negative",
+        })
+    };
+    Ok(KeyScope {
+        positions: number("searchFrom", 0)?..number("searchBefore", u64::MAX)?,
+        files_max: number("searchFiles", u64::MAX)?,
+        is_queued_only: fields.get("searchQueuedOnly") == Some("true"),
+    })
 }
 
 fn query_of(header: &QueryMessageRequestHeader, count_max: usize) -> KeyQuery<'_> {

@@ -37,6 +37,7 @@ pub use maintenance::moment::Moment;
 pub use maintenance::periodic::pressure::DiskPressure;
 pub use maintenance::retention::RetentionConfig;
 pub use read::cold_reads::AHEAD_REQUESTS;
+pub use read::key_scope::KeyScope;
 pub use read::light_reader::LightMessage;
 pub use read::lookup::{Boundary, KeyQuery, KeyResult};
 pub use read::request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};

@@ -4,7 +4,7 @@
 //! last physical offset, first and last store time, checksum of the entries, checksum of the footer before it.
 
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ const FOOTER_BYTES: usize = 8 + 8 + 4 * 8 + 4 + 4;
 const PIECE_ENTRIES: usize = 4096;
 /// Entries read at once while a hash's entries are walked.
 const WALK_ENTRIES: u64 = 32;
-/// Entries read at once by a search: one page.
-const SEARCH_ENTRIES: u64 = 256;
+/// Entries read at once by a search: 16 KiB. In a file of the usual size, the first guess is seldom further off.
+const SEARCH_ENTRIES: u64 = 1024;
 /// A search bisects after this many interpolations, because a key that many messages share misleads them.
 const INTERPOLATIONS_MAX: u32 = 4;
 
@@ -223,10 +223,9 @@ impl IndexFile {
     ) -> Result<ControlFlow<()>, StoreError> {
         let failed = |error| DiskError::io("read", &self.path, error);
         let file = self.disk.open(&self.path, OpenHow::Read).map_err(failed)?;
-        let mut end = self.end_of(&*file, hash)?;
-        while end > 0 {
-            let start = end.saturating_sub(WALK_ENTRIES);
-            for entry in self.entries(&*file, start, end - start)?.iter().rev() {
+        let (mut start, mut entries) = self.last_up_to(&*file, hash)?;
+        loop {
+            for entry in entries.iter().rev() {
                 if entry.hash != hash {
                     return Ok(ControlFlow::Continue(()));
                 }
@@ -234,13 +233,23 @@ impl IndexFile {
                     return Ok(ControlFlow::Break(()));
                 }
             }
-            end = start;
+            if start == 0 {
+                return Ok(ControlFlow::Continue(()));
+            }
+            let count = start.min(WALK_ENTRIES);
+            start -= count;
+            entries = self.entries(&*file, start, count)?;
         }
-        Ok(ControlFlow::Continue(()))
     }
 
-    /// The number of entries with this hash or a lower one. Hashes are spread evenly, so this usually takes two reads.
-    fn end_of(&self, file: &dyn DiskFile, hash: u64) -> Result<u64, StoreError> {
+    /// The positions in the log at which the file's messages begin.
+    pub(super) fn positions(&self) -> Range<u64> {
+        self.physical_first..self.physical_last.saturating_add(1)
+    }
+
+    /// Finds the end of the entries with this hash or a lower one. Returns the last of them, as far as it has read them, and where
+    /// those begin. Hashes are spread evenly, so this usually takes one read.
+    fn last_up_to(&self, file: &dyn DiskFile, hash: u64) -> Result<(u64, Vec<Entry>), StoreError> {
         let mut places = 0..self.count;
         let mut hashes = 0..u64::MAX;
         let mut reads = 0;
@@ -257,7 +266,7 @@ impl IndexFile {
             reads += 1;
             let (lower, higher) = page.split_at(page.partition_point(|entry| entry.hash <= hash));
             match (lower.last(), higher.first()) {
-                (Some(_), Some(_)) => return Ok(from + lower.len() as u64),
+                (Some(_), Some(_)) => return Ok((from, lower.to_vec())),
                 (Some(last), None) => {
                     places.start = from + lower.len() as u64;
                     hashes.start = last.hash;
@@ -268,7 +277,7 @@ impl IndexFile {
                 }
             }
         }
-        Ok(places.start)
+        Ok((places.start, Vec::new()))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -386,7 +395,7 @@ mod tests {
     #[test]
     fn a_search_takes_a_few_reads_and_survives_a_key_that_most_messages_share() {
         let hash = |number: u64| KeyHash::of_topic("T").of_key(&number.to_string());
-        for (shared, reads_max) in [(0, 5), (100_000, 16)] {
+        for (shared, reads_max) in [(0, 1), (100_000, 16)] {
             let entry = |number: u64| Entry { hash: hash(number.min(50_000)), physical_offset: number };
             let mut entries: Vec<Entry> = (0..50_000 + shared).map(entry).collect();
             entries.sort_unstable();

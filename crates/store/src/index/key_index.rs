@@ -34,6 +34,17 @@ pub struct KeyWindow {
 /// yet.
 type FindPositions<'a> = dyn Fn(&[&str], Range<u64>) -> Result<Option<Vec<u64>>, StoreError> + 'a;
 
+/// What a search of the index looks for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct IndexQuery {
+    pub(crate) hash: u64,
+    /// The search may omit messages that were sent to other topics.
+    pub(crate) sent_to: Option<KeyHash>,
+    pub(crate) times: TimeSpan,
+    /// The search may omit messages from this position on.
+    pub(crate) before: u64,
+}
+
 /// The index of one store.
 #[derive(Debug)]
 pub(crate) struct KeyIndex {
@@ -62,6 +73,8 @@ struct Parts {
     added_times: Option<TimeSpan>,
     /// Oldest first.
     sealed: Vec<Arc<IndexFile>>,
+    /// The same files by their last store time, latest first, so that a send looks only at those of its window.
+    by_time: Vec<Arc<IndexFile>>,
     /// Store time and physical offset of the newest message that was indexed.
     newest: (i64, u64),
 }
@@ -113,8 +126,15 @@ impl KeyIndex {
         run.truncate(run.iter().take_while(|entry| entry.physical_offset < log_end).count());
         let newest =
             (0, run.last().map_or_else(|| sealed_end.saturating_sub(1), |entry| entry.physical_offset));
-        let parts =
-            Parts { run, table: None, run_times: TimeSpan::ALWAYS, added_times: None, sealed, newest };
+        let parts = Parts {
+            run,
+            table: None,
+            run_times: TimeSpan::ALWAYS,
+            added_times: None,
+            by_time: by_time(&sealed),
+            sealed,
+            newest,
+        };
         // The run's file is written again with the next checkpoint. Until then it still holds the entries that were cut off here,
         // and an earlier start cuts them off again.
         let (parts, persisting) = (RwLock::new(parts), Mutex::default());
@@ -127,6 +147,7 @@ impl KeyIndex {
             let mut parts = self.parts.write();
             parts.run.clear();
             parts.table = None;
+            parts.by_time.clear();
             std::mem::take(&mut parts.sealed)
         };
         sealed.iter().try_for_each(|file| file.remove())?;
@@ -191,20 +212,20 @@ impl KeyIndex {
         })
     }
 
-    /// Calls `found` with the physical offsets of messages whose key may have this hash, newest first. With `sent_to` it may omit
-    /// messages that were sent to other topics.
+    /// Calls `found` with the physical offsets of messages whose key may have the hash, newest first. Before that, `choose` gets
+    /// the positions of each sealed file, newest first, and returns whether to read it.
     pub(crate) fn find(
         &self,
-        hash: u64,
-        sent_to: Option<KeyHash>,
-        begin: i64,
-        end: i64,
+        query: IndexQuery,
+        choose: &mut dyn FnMut(&Range<u64>) -> bool,
         found: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let (in_memory, sealed) = {
+        let IndexQuery { hash, sent_to, times, before } = query;
+        let (in_memory, mut sealed): (_, Vec<_>) = {
             let parts = self.parts.read();
             let mut in_memory = Vec::new();
-            if parts.run_times.meets(begin, end) {
+            let begins_before = parts.run.first().is_some_and(|entry| entry.physical_offset < before);
+            if begins_before && parts.run_times.meets(times.first, times.last) {
                 let position = |entry: &Entry| entry.physical_offset;
                 match &parts.table {
                     Some(table) => in_memory.extend(table.find(&parts.run, hash).map(position)),
@@ -212,16 +233,16 @@ impl KeyIndex {
                         .extend(parts.run.iter().rev().filter(|entry| entry.hash == hash).map(position)),
                 }
             }
-            (in_memory, parts.sealed.clone())
+            let sealed = parts.sealed.iter().rev().filter(|file| file.times.meets(times.first, times.last));
+            (in_memory, sealed.cloned().collect())
         };
+        sealed.retain(|file| file.may_have(hash, sent_to) && choose(&file.positions()));
         for offset in in_memory {
             if found(offset).is_break() {
                 return Ok(());
             }
         }
-        for file in
-            sealed.iter().rev().filter(|file| file.times.meets(begin, end) && file.may_have(hash, sent_to))
-        {
+        for file in &sealed {
             let walked = match file.find(hash, found) {
                 // Retention has removed the file meanwhile: its messages are gone as well.
                 Err(error) if error.is_not_found() && !self.holds(file) => continue,
@@ -237,11 +258,9 @@ impl KeyIndex {
     /// False means that `find` has nothing for this hash from `begin` on. Reads only memory.
     pub(crate) fn may_have(&self, hash: u64, sent_to: KeyHash, begin: i64) -> bool {
         let parts = self.parts.read();
+        let mut recent = parts.by_time.iter().take_while(|file| file.times.last >= begin);
         parts.table.as_ref().is_none_or(|table| table.find(&parts.run, hash).next().is_some())
-            || parts
-                .sealed
-                .iter()
-                .any(|file| file.times.meets(begin, i64::MAX) && file.may_have(hash, Some(sent_to)))
+            || recent.any(|file| file.may_have(hash, Some(sent_to)))
     }
 
     /// Keeps in memory what `may_have` needs for these windows, and frees the rest. The run gets a table. The newest files get
@@ -277,7 +296,7 @@ impl KeyIndex {
             let loaded = if complete_bytes <= bytes_max {
                 file.load_filter()
             } else {
-                let range = file.physical_first..file.physical_last.saturating_add(1);
+                let range = file.positions();
                 let loaded = file.load_partial_filter(hashes.into(), || find_positions(&topics, range));
                 partial_bytes += file.filter_bytes();
                 loaded
@@ -295,6 +314,7 @@ impl KeyIndex {
             let mut parts = self.parts.write();
             let (gone, kept) = parts.sealed.drain(..).partition(|file| file.physical_last < log_start);
             parts.sealed = kept;
+            parts.by_time = by_time(&parts.sealed);
             gone
         };
         for file in &gone {
@@ -403,12 +423,19 @@ impl Parts {
             self.sealed.remove(at);
         }
         self.sealed.insert(at, Arc::new(file));
+        self.by_time = by_time(&self.sealed);
     }
+}
+
+fn by_time(sealed: &[Arc<IndexFile>]) -> Vec<Arc<IndexFile>> {
+    let mut files = sealed.to_vec();
+    files.sort_by_key(|file| std::cmp::Reverse(file.times.last));
+    files
 }
 
 /// Whether the files have what they had at a checkpoint. The run may have grown since, or been sealed.
 fn is_at(mark: &IndexMark, sealed: &[Arc<IndexFile>], run: &[Entry]) -> bool {
-    let Some(known) = (0..=sealed.len()).find(|count| sealed_crc(&sealed[..*count]) == mark.sealed_crc)
+    let Some(known) = (0..=sealed.len()).rfind(|count| sealed_crc(&sealed[..*count]) == mark.sealed_crc)
     else {
         return false;
     };
@@ -477,13 +504,17 @@ mod tests {
         numbers.for_each(|n| index.extend(&[entry(n)], TimeSpan::at(n as i64), n * 100));
     }
 
+    fn query(hash: u64, times: TimeSpan) -> IndexQuery {
+        IndexQuery { hash, sent_to: None, times, before: u64::MAX }
+    }
+
     fn found(index: &KeyIndex, hash: u64, begin: i64, end: i64) -> Vec<u64> {
         let mut offsets = Vec::new();
         let each = &mut |offset| {
             offsets.push(offset / 100);
             ControlFlow::Continue(())
         };
-        index.find(hash, None, begin, end, each).unwrap();
+        index.find(query(hash, TimeSpan { first: begin, last: end }), &mut |_| true, each).unwrap();
         offsets
     }
 
@@ -646,7 +677,7 @@ mod tests {
             offsets.push(offset / 100);
             ControlFlow::Continue(())
         };
-        index.find(1, None, i64::MIN, i64::MAX, each).unwrap();
+        index.find(query(1, TimeSpan::ALWAYS), &mut |_| true, each).unwrap();
         assert_eq!(offsets, [16, 11]);
     }
 
@@ -657,7 +688,11 @@ mod tests {
         add(&index, 0..12);
         index.persist().unwrap();
         disk.remove(Path::new("/keyindex/00000000000000000000.idx")).unwrap();
-        assert!(index.find(1, None, i64::MIN, i64::MAX, &mut |_| ControlFlow::Continue(())).is_err());
+        assert!(
+            index
+                .find(query(1, TimeSpan::ALWAYS), &mut |_| true, &mut |_| ControlFlow::Continue(()))
+                .is_err()
+        );
         index.trim(10_000).unwrap();
     }
 

@@ -8,4 +8,4 @@ mod key_index;
 pub(crate) use file::{Entry, TimeSpan};
 pub(crate) use key_hash::KeyHash;
 pub use key_index::KeyWindow;
-pub(crate) use key_index::{IndexMark, KeyIndex};
+pub(crate) use key_index::{IndexMark, IndexQuery, KeyIndex};

@@ -6,12 +6,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::cold_reads::AHEAD_REQUESTS;
+use super::key_scope::{FileChoice, KeyScope};
 use super::verified::VerifiedRead;
 use super::verified_queue::{Met, VerifiedQueue};
 use crate::commit_log::{HEAD_BYTES, IndexedProperties, LogReader, Record, store_timestamp};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
-use crate::index::KeyHash;
+use crate::index::{IndexQuery, KeyHash, TimeSpan};
 use crate::state::StoreState;
 
 /// At most this many messages are compared in one query: a key that half of all messages have must not stop the broker.
@@ -93,6 +94,8 @@ pub struct KeyResult {
     pub index_timestamp: i64,
     /// The physical offset of the newest indexed message.
     pub index_offset: u64,
+    /// If the query has reached its limit of files, the position before which the next one continues.
+    pub next_before: Option<u64>,
 }
 
 impl StoreState {
@@ -187,11 +190,17 @@ impl StoreState {
         &self,
         query: &KeyQuery<'_>,
         sent_to: Option<KeyHash>,
+        scope: &KeyScope,
     ) -> Result<KeyResult, StoreError> {
-        let Some(index) = &self.index else { return Ok(KeyResult::default()) };
+        let mut files = FileChoice::new(scope, &self.queues, query.topic);
+        let Some(index) = self.index.as_ref().filter(|_| !files.is_empty()) else {
+            return Ok(KeyResult::default());
+        };
         let (mut messages, mut candidates, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
         let mut compared = Ok(());
-        index.find(query.hash(), sent_to, query.begin, query.end, &mut |position| {
+        let times = TimeSpan { first: query.begin, last: query.end };
+        let wanted = IndexQuery { hash: query.hash(), sent_to, times, before: scope.positions.end };
+        index.find(wanted, &mut |file| files.choose(file), &mut |position| {
             if messages.len() >= query.count_max || seen.len() >= COMPARED_MAX {
                 return ControlFlow::Break(());
             }
@@ -200,12 +209,13 @@ impl StoreState {
                 compared = self.matching(query, &candidates).map(|found| messages.extend(found));
                 candidates.clear();
             }
-            if compared.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            let wants_more = compared.is_ok() && messages.len() < query.count_max;
+            if wants_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         compared?;
         messages.extend(self.matching(query, &candidates)?);
         let (index_timestamp, index_offset) = index.newest();
-        Ok(KeyResult { messages, index_timestamp, index_offset })
+        Ok(KeyResult { messages, index_timestamp, index_offset, next_before: files.next_before() })
     }
 
     /// Those of the messages at these positions that a query wants.

@@ -1,6 +1,7 @@
 //! Reads: ranges of a consume queue, with filters, and single messages by offset, time or key.
 
 pub(crate) mod cold_reads;
+pub(crate) mod key_scope;
 pub(crate) mod light_reader;
 pub(crate) mod lookup;
 mod properties_filter;

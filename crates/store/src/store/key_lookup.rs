@@ -11,6 +11,7 @@ use crate::consume_queue::ConsumeQueueUnit;
 use crate::error::StoreError;
 use crate::index::{KeyHash, KeyWindow};
 use crate::read::cold_reads::AHEAD_REQUESTS;
+use crate::read::key_scope::KeyScope;
 use crate::read::lookup::{KeyQuery, KeyResult};
 use crate::store::MessageStore;
 
@@ -37,7 +38,7 @@ impl MessageStore {
     /// Like [`Self::query`], but it may omit messages that were not sent to this topic, or that no queue has any more. That saves
     /// reads if the topic's keys are cached.
     pub fn query_sent_to(&self, topic: &str, query: &KeyQuery<'_>) -> Result<KeyResult, StoreError> {
-        self.state.query(query, Some(KeyHash::of_topic(topic)))
+        self.state.query(query, Some(KeyHash::of_topic(topic)), &KeyScope::ALL)
     }
 
     /// The status for a producer that waits for a slave, and whose visible message ends at this position.

@@ -34,6 +34,7 @@ use crate::consume_queue::{ConsumeQueue, HOLE_MAX};
 use crate::error::{StoreError, unless_full};
 use crate::maintenance::periodic::Maintenance;
 use crate::maintenance::retention::RetentionConfig;
+use crate::read::key_scope::KeyScope;
 use crate::read::lookup::{KeyQuery, KeyResult};
 use crate::state::counters::Figures;
 use crate::state::{OnReadable, StoreState};
@@ -271,7 +272,12 @@ impl MessageStore {
 
     /// Messages by key, newest first, as they lie in the log.
     pub fn query(&self, query: &KeyQuery<'_>) -> Result<KeyResult, StoreError> {
-        self.state.query(query, None)
+        self.query_in(query, &KeyScope::ALL)
+    }
+
+    /// The same, but it may omit messages outside of a scope.
+    pub fn query_in(&self, query: &KeyQuery<'_>, scope: &KeyScope) -> Result<KeyResult, StoreError> {
+        self.state.query(query, None, scope)
     }
 
     /// Deletes the queues of a topic. Its messages stay in the log until retention deletes them. Puts that are under way into these

@@ -7,6 +7,7 @@ mod damaged_files;
 mod failing_disk;
 mod full_disk;
 mod held_units;
+mod key_scopes;
 mod key_windows;
 mod light_queues;
 mod living;
