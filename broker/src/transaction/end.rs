@@ -220,16 +220,27 @@ impl Transactions {
         let half = MessageView::parse(&record)?;
         let (topic, _) = destination(&half)?;
         let key = half.property(names::UNIQ_KEY).unwrap_or_default();
-        let find = |topic| {
-            let query = KeyQuery { topic, key, count_max: 64, begin: 0, end: i64::MAX };
+        let find = |topic, count_max| {
+            let query = KeyQuery { topic, key, count_max, begin: 0, end: i64::MAX };
             self.writer.store.query(&query).map(|found| found.messages)
         };
-        for record in find(topic)? {
-            if sys_flag::transaction(MessageView::parse(&record)?.sys_flag) == sys_flag::TRANSACTION_COMMIT {
+        let is_commit = |record: &Bytes| {
+            MessageView::parse(record)
+                .map(|message| sys_flag::transaction(message.sys_flag) == sys_flag::TRANSACTION_COMMIT)
+        };
+        // A query reads all index files unless it gets its count, and the newest message is nearly always the committed one.
+        let mut records = find(topic, 1)?;
+        if let Some(newest) = records.first()
+            && !is_commit(newest)?
+        {
+            records = find(topic, 64)?;
+        }
+        for record in &records {
+            if is_commit(record)? {
                 return Ok(Decision::Commit);
             }
         }
-        let is_indexed = !find(topic::TRANSACTION_HALF)?.is_empty();
+        let is_indexed = !find(topic::TRANSACTION_HALF, 1)?.is_empty();
         Ok(if is_indexed { Decision::Rollback } else { request.decision })
     }
 
