@@ -20,6 +20,7 @@ pub mod groups;
 mod help;
 mod home;
 mod init_cluster;
+mod key_search;
 pub mod lite;
 pub mod message_json;
 mod message_text;

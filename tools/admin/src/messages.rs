@@ -12,6 +12,7 @@ use protocol::message_id::OffsetMessageId;
 use protocol::{Bytes, MessageError, RemotingCommand, RequestCode, ResponseCode};
 
 use crate::error::AdminError;
+use crate::key_search::{Search, cursors};
 use crate::session::{MASTER_ID, Session};
 use crate::{lite, message_json};
 
@@ -49,7 +50,7 @@ pub async fn by_id(
         Ok(found) => return Ok(found),
         Err(error) => error,
     };
-    let by_key = by_unique_key(session, topic, cluster, id).await?;
+    let by_key = latest_by_unique_key(session, topic, cluster, id).await?;
     by_key.into_iter().next().ok_or(unknown)
 }
 
@@ -114,6 +115,26 @@ pub async fn by_unique_key(
     }
 }
 
+/// As [`by_unique_key`], but without messages that were stored long before the latest one with the key.
+pub(crate) async fn latest_by_unique_key(
+    session: &Session,
+    topic: &str,
+    cluster: Option<&str>,
+    key: &str,
+) -> Result<Vec<Found>, AdminError> {
+    let brokers = session.brokers_of(cluster.unwrap_or(topic)).await?;
+    let topic = lite::stored_topic(topic, cluster);
+    let mut search = Search::new(session);
+    let mut found = search.backwards(cursors(&brokers, &[topic], key), |found| !found.is_empty()).await;
+    if found.is_empty() {
+        found = search.unqueued(&brokers, topic, key).await;
+    }
+    match search.failure {
+        Some(error) if found.is_empty() => Err(error),
+        _ => Ok(found),
+    }
+}
+
 /// The messages of one broker with a key, or with a unique key.
 pub async fn query_at(
     session: &Session,
@@ -150,17 +171,40 @@ pub async fn search_each(
     address: &str,
     header: &QueryMessageRequestHeader,
     is_unique: bool,
-    mut each: impl FnMut(MessageExt),
+    each: impl FnMut(MessageExt),
 ) -> Result<Option<String>, AdminError> {
-    let request = RemotingCommand::request_with(RequestCode::QueryMessage, header)
-        .with_ext(UNIQUE_KEY_QUERY, if is_unique { "true" } else { "false" });
+    Ok(read_query(session, address, query_request(header, is_unique), each).await?.partial)
+}
+
+/// What the response to a query says besides its messages.
+#[derive(Debug, Default)]
+pub(crate) struct QueryOutcome {
+    /// The broker's reason for a partial result.
+    pub(crate) partial: Option<String>,
+    /// The position before which a search in pages continues.
+    pub(crate) next_before: Option<u64>,
+}
+
+pub(crate) fn query_request(header: &QueryMessageRequestHeader, is_unique: bool) -> RemotingCommand {
+    RemotingCommand::request_with(RequestCode::QueryMessage, header)
+        .with_ext(UNIQUE_KEY_QUERY, if is_unique { "true" } else { "false" })
+}
+
+/// Sends a request from [`query_request`], and calls `each` with every message that has its key.
+pub(crate) async fn read_query(
+    session: &Session,
+    address: &str,
+    request: RemotingCommand,
+    mut each: impl FnMut(MessageExt),
+) -> Result<QueryOutcome, AdminError> {
+    let key = request.ext_fields.get("key").unwrap_or_default().to_owned();
+    let is_unique = request.ext_fields.get(UNIQUE_KEY_QUERY) == Some("true");
     let answer = match session.ask(address, request).await {
         Ok(answer) => answer,
-        Err(error) if error.is(ResponseCode::QueryNotFound) => return Ok(None),
+        Err(error) if error.is(ResponseCode::QueryNotFound) => return Ok(QueryOutcome::default()),
         Err(error) => return Err(error),
     };
     // The index holds hashes: other keys of the same hash come along.
-    let key = header.key.as_str();
     for message in decode_each(&answer.body) {
         let message = message?;
         let is_it = match is_unique {
@@ -171,7 +215,8 @@ pub async fn search_each(
             each(message);
         }
     }
-    Ok(answer.remark.filter(|remark| !remark.is_empty()))
+    let next_before = answer.ext_fields.get("nextSearchBefore").and_then(|position| position.parse().ok());
+    Ok(QueryOutcome { partial: answer.remark.filter(|remark| !remark.is_empty()), next_before })
 }
 
 /// The compression type of a message whose body cannot be expanded. Its body then is the stored bytes, and must not be sent as if it

@@ -28,7 +28,12 @@ pub(crate) const COMMAND: Command = Command {
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let (topic, id) = (call.given.need("t"), call.given.need("i"));
-    let found = messages::by_unique_key(call.session, topic, call.given.value("c"), id).await?;
+    let cluster = call.given.value("c");
+    let found = if call.given.has("a") {
+        messages::by_unique_key(call.session, topic, cluster, id).await?
+    } else {
+        messages::latest_by_unique_key(call.session, topic, cluster, id).await?
+    };
     let Some(first) = found.first() else { bail!("no message of topic {topic} has the unique key {id}") };
     if let (Some(group), Some(client)) = (call.given.value("g"), call.given.value("d")) {
         writeln!(call.out, "{}", consume_directly::consume(call.session, group, client, first).await?)?;

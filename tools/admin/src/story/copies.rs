@@ -3,34 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use protocol::body::{GroupList, QueryConsumeQueueResponseBody};
-use protocol::header::{
-    QueryConsumeQueueRequestHeader, QueryMessageRequestHeader, QueryTopicConsumeByWhoRequestHeader,
-};
+use protocol::header::{QueryConsumeQueueRequestHeader, QueryTopicConsumeByWhoRequestHeader};
 use protocol::message::MessageExt;
-use protocol::{Bytes, RemotingCommand, RequestCode, ResponseCode, properties, topic};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic};
 use serde::de::DeserializeOwned;
 
 use crate::error::AdminError;
-use crate::messages::{Found, SAME_KEY_MAX, query_each};
+use crate::key_search::{Cursor, Search, Stored, concurrently, sort};
+use crate::messages::Found;
 use crate::session::{Session, address_in};
 
-/// Requests, or chains of requests, that are in flight at a time.
-const CONCURRENT_MAX: usize = 16;
 /// How long a story waits for a broker that does not hold the message.
 const OTHER_BROKER_WITHIN: Duration = Duration::from_secs(2);
-/// A response to a query with this many bytes may lack older copies.
-const FULL_PAGE_BYTES: usize = 2 << 20;
-
-/// Calls `ask` for each item, some at a time. The results have the order of the items.
-pub(super) async fn concurrently<T, F: Future>(
-    items: impl IntoIterator<Item = T>,
-    ask: impl Fn(T) -> F,
-) -> Vec<F::Output> {
-    let futures: Vec<F> = items.into_iter().map(ask).collect();
-    stream::iter(futures).buffered(CONCURRENT_MAX).collect().await
-}
 
 /// The masters of a message's cluster. A client may send a retry or a dead letter to any of them.
 pub(super) struct Brokers<'a> {
@@ -83,44 +68,66 @@ impl<'a> Brokers<'a> {
         self.session.body_of(address, request).await
     }
 
-    /// The messages of a topic with this unique key, on all brokers, oldest first and without their bodies.
-    pub(super) async fn copies(&self, topic: &str, key: Option<&str>) -> Result<Vec<Found>, AdminError> {
+    /// The copies of `first` in a topic, on all brokers, oldest first and without their bodies. Copies that are older than `first` may
+    /// be missing.
+    pub(super) async fn copies(&self, topic: &str, first: &Found) -> Result<Vec<Found>, AdminError> {
         let mut copies = Vec::new();
         for broker in self.addresses.keys() {
-            copies.append(&mut self.copies_at(broker, topic, key).await?);
+            copies.append(&mut self.copies_at(broker, topic, first).await?);
         }
-        copies.sort_by_key(age);
+        sort(&mut copies);
         Ok(copies)
     }
 
-    /// The same on one broker. A response has only the newest ones, so a full one is followed by a query for older ones.
+    /// The same on one broker.
     pub(super) async fn copies_at(
         &self,
         broker: &str,
         topic: &str,
-        key: Option<&str>,
+        first: &Found,
     ) -> Result<Vec<Found>, AdminError> {
-        let (address, Some(key)) = (self.address(broker)?, key) else { return Ok(Vec::new()) };
-        let mut header = query(topic, key);
-        let mut copies = BTreeMap::new();
-        loop {
-            let (before, mut count, mut bytes, mut oldest) = (copies.len(), 0, 0, header.end_timestamp);
-            let add = |message: MessageExt| {
-                (count, bytes) = (count + 1, bytes + message.store_size);
-                oldest = oldest.min(message.store_timestamp);
-                copies.insert(message.physical_offset, MessageExt { body: Bytes::new(), ..message });
-            };
-            query_each(self.session, address, &header, true, add).await?;
-            let has_new = copies.len() > before;
-            let is_full = count >= SAME_KEY_MAX || bytes >= FULL_PAGE_BYTES;
-            // A broker that ignores the time would be asked forever.
-            if !is_full || !has_new && copies.values().all(|copy| copy.store_timestamp > oldest) {
-                break;
+        let Some(cursor) = self.cursor(broker, topic, first)? else { return Ok(Vec::new()) };
+        cursor.since(Stored::of(first)).rest(self.session).await
+    }
+
+    /// The copies in these topics that precede `last` on these brokers, as far as [`Search::backwards`] goes.
+    pub(super) async fn copies_before(
+        &self,
+        brokers: &[&str],
+        topics: &[&str],
+        last: &Found,
+        is_enough: impl Fn(&[Found]) -> bool,
+    ) -> Result<Vec<Found>, AdminError> {
+        let mut cursors = Vec::new();
+        for broker in brokers {
+            for topic in topics {
+                let Some(mut cursor) = self.cursor(broker, topic, last)? else { continue };
+                if *broker == last.broker {
+                    cursor.before = Some(last.message.physical_offset + 1);
+                }
+                cursors.push(cursor);
             }
-            header.end_timestamp = if has_new { oldest } else { oldest - 1 };
         }
-        let found = |message| Found { broker: broker.to_owned(), address: address.to_owned(), message };
-        Ok(copies.into_values().map(found).collect())
+        let mut search = Search::new(self.session);
+        let copies = search.backwards(cursors, is_enough).await;
+        search.failure.map_or(Ok(copies), Err)
+    }
+
+    /// Whether a message's broker finds it by its unique key.
+    pub(super) async fn is_indexed(&self, found: &Found) -> Result<bool, AdminError> {
+        let Some(mut cursor) = self.cursor(&found.broker, &found.message.topic, found)? else {
+            return Ok(false);
+        };
+        cursor.before = Some(found.message.physical_offset + 1);
+        cursor.is_queued_only = false;
+        Ok(!cursor.since(Stored::of(found)).rest(self.session).await?.is_empty())
+    }
+
+    /// A search for the copies of a message; `None` if it has no unique key.
+    fn cursor(&self, broker: &str, topic: &str, found: &Found) -> Result<Option<Cursor>, AdminError> {
+        let address = self.address(broker)?;
+        let key = found.message.properties.get(properties::UNIQ_KEY);
+        Ok(key.map(|key| Cursor::new(broker, address, topic, key)))
     }
 
     /// When a message in the topic for delay levels or for timers is due.
@@ -168,21 +175,4 @@ pub(super) fn about(code: RequestCode, message: &MessageExt, group: &str) -> Rem
         .with_ext("queueId", &message.queue_id.to_string())
         .with_ext("queueOffset", &message.queue_offset.to_string())
         .with_ext("consumerGroup", group)
-}
-
-/// A query for a unique key.
-pub(super) fn query(topic: &str, key: &str) -> QueryMessageRequestHeader {
-    let (topic, key) = (topic.into(), key.into());
-    QueryMessageRequestHeader {
-        topic,
-        key,
-        max_num: SAME_KEY_MAX,
-        begin_timestamp: 0,
-        end_timestamp: i64::MAX,
-    }
-}
-
-/// Sorts copies, oldest first.
-pub(super) fn age(found: &Found) -> (i64, u64) {
-    (found.message.store_timestamp, found.message.physical_offset)
 }

@@ -11,10 +11,11 @@ use protocol::tags::TagExpression;
 use protocol::{ResponseCode, light, properties, topic};
 use serde::Deserialize;
 
-use super::copies::{Brokers, age, concurrently};
+use super::copies::Brokers;
 use super::origin::{Origin, destination, topic_of};
 use super::{Consumers, Record};
 use crate::error::AdminError;
+use crate::key_search::{concurrently, sort};
 use crate::messages::Found;
 use crate::{groups, lite, text};
 
@@ -200,16 +201,16 @@ impl GroupFacts {
         subject: &Found,
         scheduled: &[Found],
     ) -> Result<Option<FollowUp>, AdminError> {
-        let (retries, key) = (topic::retry_topic(&self.group), origin.key.as_deref());
+        let retries = topic::retry_topic(&self.group);
         let mut copies: Vec<Found> =
             scheduled.iter().filter(|copy| destination(&copy.message) == retries).cloned().collect();
-        copies.append(&mut brokers.copies(&retries, key).await?);
-        copies.append(&mut brokers.copies(&topic::dlq_topic(&self.group), key).await?);
+        copies.append(&mut brokers.copies(&retries, subject).await?);
+        copies.append(&mut brokers.copies(&topic::dlq_topic(&self.group), subject).await?);
         if self.state.is_none() {
             // Source: RocketMQ 5.3.3 `KeyBuilder.buildPopRetryTopic`, in both of its versions.
             for separator in ['_', '+'] {
                 let name = format!("{retries}{separator}{}", subject.message.topic);
-                copies.append(&mut brokers.copies_at(&subject.broker, &name, key).await?);
+                copies.append(&mut brokers.copies_at(&subject.broker, &name, subject).await?);
             }
         }
         let follows = |copy: &Found| {
@@ -220,7 +221,7 @@ impl GroupFacts {
                 && (copy.broker != subject.broker || message.physical_offset > first.physical_offset)
         };
         copies.retain(follows);
-        copies.sort_by_key(age);
+        sort(&mut copies);
         let Some(copy) = copies.pop() else { return Ok(None) };
         let dead_letters = copies.iter().filter(|copy| topic::is_dlq(&copy.message.topic));
         let records = dead_letters.chain([&copy]).map(Record::of).collect();

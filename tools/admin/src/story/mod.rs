@@ -9,6 +9,7 @@
 mod copies;
 mod display;
 mod facts;
+mod lookup;
 mod origin;
 mod redelivery;
 mod verdict;
@@ -16,15 +17,19 @@ mod verdict;
 use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
+use protocol::header::QueryMessageRequestHeader;
+use protocol::message::MessageExt;
+use protocol::message_id::OffsetMessageId;
 use serde::Serialize;
 
-use self::copies::{Brokers, concurrently};
+use self::copies::Brokers;
 use self::facts::GroupFacts;
 use self::origin::Origin;
 pub use self::origin::topic_of;
 pub(crate) use self::redelivery::Plan;
 pub use self::redelivery::{Redelivery, redeliver};
 use crate::error::AdminError;
+use crate::key_search::{Cursor, Stored, concurrently};
 use crate::messages::Found;
 use crate::session::Session;
 
@@ -151,7 +156,7 @@ pub async fn by_id(session: &Session, topic: Option<&str>, id: &str) -> Result<S
 
 /// The message with this id, also while it is a half message or delayed.
 pub async fn find(session: &Session, topic: Option<&str>, id: &str) -> Result<Found, AdminError> {
-    origin::find(session, topic, id.trim()).await
+    lookup::find(session, topic, id.trim()).await
 }
 
 /// The story of a message, from any of its copies.
@@ -160,8 +165,8 @@ pub async fn of(session: &Session, found: &Found) -> Result<Story, AdminError> {
     let origin = Origin::of(&mut brokers, found).await?;
     let subjects = subjects(&brokers, &origin, found).await?;
     let mut records = origin.records.clone();
-    let groups = if origin.visible.is_some() {
-        let (groups, mut follow_ups) = judge_all(&brokers, &origin, subjects).await;
+    let groups = if let Some(visible) = &origin.visible {
+        let (groups, mut follow_ups) = judge_all(&brokers, &origin, visible, subjects).await;
         records.append(&mut follow_ups);
         groups
     } else {
@@ -172,6 +177,30 @@ pub async fn of(session: &Session, found: &Found) -> Result<Story, AdminError> {
     let Origin { topic, status, detail, due_ms, .. } = origin;
     let (id, zone) = (found.message.message_id(), session.zone.clone());
     Ok(Story { id, topic, status, detail, due_ms, records, groups, zone })
+}
+
+/// As [`query_each`](crate::messages::query_each), for a key of messages that follow a record, such as its traces. The broker
+/// may skip what is older than `first`.
+pub async fn query_since(
+    session: &Session,
+    first: Option<&Record>,
+    broker: &str,
+    address: &str,
+    header: &QueryMessageRequestHeader,
+    each: impl FnMut(MessageExt),
+) -> Result<(), AdminError> {
+    let mut cursor = Cursor::new(broker, address, &header.topic, &header.key);
+    cursor.header = header.clone();
+    if let Some(first) = first
+        && let Ok(id) = OffsetMessageId::parse(&first.offset_id)
+    {
+        cursor = cursor.since(Stored {
+            broker: &first.broker,
+            position: id.physical_offset,
+            time_ms: first.stored_ms,
+        });
+    }
+    cursor.each(session, false, each).await
 }
 
 /// Each group with the copy that it consumes: the one in the message's topic, or else the dead letter that was asked for.
@@ -196,11 +225,12 @@ async fn subjects<'a>(
 async fn judge_all(
     brokers: &Brokers<'_>,
     origin: &Origin,
+    visible: &Found,
     subjects: BTreeMap<String, &Found>,
 ) -> (Vec<GroupStory>, Vec<Record>) {
     let subjects: Vec<(String, &Found)> = subjects.into_iter().collect();
     let facts = concurrently(&subjects, |(group, subject)| GroupFacts::read(brokers, group, subject)).await;
-    let scheduled = brokers.copies(protocol::topic::SCHEDULE, origin.key.as_deref()).await;
+    let scheduled = brokers.copies(protocol::topic::SCHEDULE, visible).await;
     let judged = concurrently(subjects.iter().zip(facts), |((group, subject), facts)| {
         let scheduled = &scheduled;
         async move {

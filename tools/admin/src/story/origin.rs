@@ -1,26 +1,23 @@
-//! The first part of a story: finds a message, and follows it through its transaction or delay into its topic.
+//! The first part of a story: follows a message through its transaction or delay into its topic.
 
 use protocol::message::MessageExt;
-use protocol::message_id::OffsetMessageId;
-use protocol::{ResponseCode, properties, sys_flag, topic};
+use protocol::{properties, sys_flag, topic};
 use serde::Deserialize;
 
-use super::copies::{Brokers, age, concurrently, query};
+use super::copies::Brokers;
 use super::display::due;
 use super::{Record, Status};
 use crate::error::AdminError;
-use crate::messages::{self, Found};
-use crate::session::{Session, address_in};
-use crate::{text, topics};
+use crate::key_search::sort;
+use crate::messages::Found;
+use crate::text;
 
 /// The topics in which messages wait before consumers can see them.
-const HIDDEN: [&str; 3] = [topic::TRANSACTION_HALF, topic::SCHEDULE, topic::TIMER];
+pub(super) const HIDDEN: [&str; 3] = [topic::TRANSACTION_HALF, topic::SCHEDULE, topic::TIMER];
 
 /// How a message got into its topic, or why it is not there.
 pub(super) struct Origin {
     pub(super) topic: String,
-    /// Its unique key.
-    pub(super) key: Option<String>,
     /// The copy that consumers see.
     pub(super) visible: Option<Found>,
     /// The offset ids of other messages in the topic with the same unique key.
@@ -57,24 +54,17 @@ impl Origin {
         let (message, home) = (&found.message, found.broker.as_str());
         let topic = topic_of(message).to_owned();
         let silent = brokers.remove_silent(home, &topic).await;
-        let key = message.properties.get(properties::UNIQ_KEY);
         // Before the copies: a transaction that has ended by now has its committed copy.
         let transaction: Option<Transaction> =
             if message.topic == topic::TRANSACTION_HALF { brokers.states(found, "").await? } else { None };
-        let is_unindexed = brokers.copies_at(home, &message.topic, key).await?.is_empty();
-        let stored = brokers.copies(&topic, key).await?;
+        let is_unindexed = !brokers.is_indexed(found).await?;
+        let stored = stored_copies(brokers, found, &topic).await?;
         let visible = visible(found, &topic, &stored).cloned();
-
-        let mut hidden = Vec::new();
-        for name in HIDDEN {
-            let copies = brokers.copies_at(&visible.as_ref().unwrap_or(found).broker, name, key).await?;
-            hidden.extend(copies.into_iter().filter(|copy| destination(&copy.message) == topic));
-        }
+        let hidden = hidden_copies(brokers, visible.as_ref().unwrap_or(found), &topic).await?;
         let is_recalled = hidden.iter().any(|copy| is_recall(&copy.message));
         let duplicates = stored.iter().map(|copy| copy.message.offset_message_id());
         let own_id = visible.as_ref().map(|visible| visible.message.offset_message_id());
         let mut origin = Self {
-            key: key.map(str::to_owned),
             duplicates: duplicates.filter(|id| Some(id) != own_id.as_ref()).collect(),
             records: hidden.iter().chain(&stored).chain([found]).map(Record::of).collect(),
             gaps: Gaps { is_unindexed, silent },
@@ -137,6 +127,47 @@ impl Origin {
     }
 }
 
+/// The copies of `found` in its topic, oldest first.
+async fn stored_copies(brokers: &Brokers<'_>, found: &Found, topic: &str) -> Result<Vec<Found>, AdminError> {
+    let mut copies = brokers.copies(topic, found).await?;
+    copies.extend(if destination(&found.message) == topic {
+        brokers.copies_before(&[&found.broker], &[topic], found, |_| true).await?
+    } else {
+        // The original of a retry or a dead letter may have any age, and be on any broker. A client may name it by its unique key.
+        let id = found.message.properties.get(properties::ORIGIN_MESSAGE_ID);
+        let id = id.filter(|id| *id != found.message.message_id());
+        let is_original = |copy: &Found| id.is_none_or(|id| copy.message.offset_message_id() == id);
+        let all: Vec<&str> = brokers.addresses.keys().map(String::as_str).collect();
+        brokers.copies_before(&all, &[topic], found, |earlier| earlier.iter().any(is_original)).await?
+    });
+    sort(&mut copies);
+    Ok(copies)
+}
+
+/// The copies of `subject` on its broker that wait for `topic`, or have waited for it.
+async fn hidden_copies(
+    brokers: &Brokers<'_>,
+    subject: &Found,
+    topic: &str,
+) -> Result<Vec<Found>, AdminError> {
+    let message = &subject.message;
+    let has_waited = is_committed(message) || message.properties.get(properties::REAL_TOPIC) == Some(topic);
+    let mut copies = Vec::new();
+    // Only a message that is still hidden can have been moved or recalled since.
+    if is_hidden(message) {
+        for name in HIDDEN {
+            copies.append(&mut brokers.copies_at(&subject.broker, name, subject).await?);
+        }
+    }
+    let waits = |copy: &Found| destination(&copy.message) == topic;
+    let is_enough = |earlier: &[Found]| {
+        !has_waited || earlier.iter().any(|copy| waits(copy) && !is_recall(&copy.message))
+    };
+    copies.append(&mut brokers.copies_before(&[&subject.broker], &HIDDEN, subject, is_enough).await?);
+    copies.retain(waits);
+    Ok(copies)
+}
+
 /// The copy of `found` that consumers see, among those that are `stored` in its topic.
 fn visible<'a>(found: &'a Found, topic: &str, stored: &'a [Found]) -> Option<&'a Found> {
     let message = &found.message;
@@ -157,7 +188,7 @@ fn visible<'a>(found: &'a Found, topic: &str, stored: &'a [Found]) -> Option<&'a
     }
 }
 
-fn is_hidden(message: &MessageExt) -> bool {
+pub(super) fn is_hidden(message: &MessageExt) -> bool {
     HIDDEN.contains(&message.topic.as_str())
 }
 
@@ -165,7 +196,7 @@ fn is_committed(message: &MessageExt) -> bool {
     sys_flag::transaction(message.sys_flag) == sys_flag::TRANSACTION_COMMIT
 }
 
-fn is_recall(message: &MessageExt) -> bool {
+pub(super) fn is_recall(message: &MessageExt) -> bool {
     message.topic == topic::TIMER && message.properties.contains(properties::TIMER_DEL_UNIQKEY)
 }
 
@@ -209,77 +240,4 @@ impl Record {
             stored_ms: message.store_timestamp,
         }
     }
-}
-
-/// A message by any id. The unique key of a 4.x client looks like an offset message id, so both are tried.
-pub(super) async fn find(session: &Session, topic: Option<&str>, id: &str) -> Result<Found, AdminError> {
-    let mut failure = None;
-    if let Ok(position) = OffsetMessageId::parse(id) {
-        // With any topic in the request, a broker returns the message's offset in its queue instead of the one in its log.
-        match messages::by_place(session, topic, position).await {
-            Ok(found) if topic.is_some() => return Ok(found),
-            Ok(found) => return messages::by_place(session, Some(&found.message.topic), position).await,
-            // Every broker refuses a position at which it has no message.
-            Err(error) if error.is(ResponseCode::SystemError) => {}
-            Err(error) => failure = Some(error),
-        }
-    }
-    let visible: Vec<String> = match topic {
-        Some(topic) => vec![topic.to_owned()],
-        None => {
-            let all = topics::all(session).await?.topic_list;
-            all.into_iter()
-                .filter(|name| !topic::is_retry(name) && !HIDDEN.contains(&name.as_str()))
-                .collect()
-        }
-    };
-    let brokers = session.cluster_info().await?.broker_addr_table;
-    for names in [visible, HIDDEN.map(str::to_owned).into()] {
-        let names = &names;
-        let searches = concurrently(brokers.values(), |broker| async move {
-            let Some(address) = address_in(broker) else { return Ok(Vec::new()) };
-            search(session, &broker.broker_name, &address, names, id).await
-        });
-        let mut found = Vec::new();
-        for outcome in searches.await {
-            match outcome {
-                Ok(mut here) => found.append(&mut here),
-                Err(error) => failure = Some(error),
-            }
-        }
-        let is_meant = |found: &Found| {
-            topic
-                .is_none_or(|topic| [found.message.topic.as_str(), topic_of(&found.message)].contains(&topic))
-        };
-        if let Some(first) = found.into_iter().filter(is_meant).min_by_key(age) {
-            return Ok(first);
-        }
-    }
-    Err(failure.unwrap_or_else(|| AdminError::MessageUnknown { id: id.to_owned() }))
-}
-
-/// The messages of one broker with a unique key in any of these topics. The first query shows whether the broker responds.
-async fn search(
-    session: &Session,
-    broker: &str,
-    address: &str,
-    topics: &[String],
-    key: &str,
-) -> Result<Vec<Found>, AdminError> {
-    let mut found = Vec::new();
-    let (first, rest) = topics.split_at(topics.len().min(1));
-    for topics in [first, rest] {
-        let queries = concurrently(topics, |topic| async move {
-            messages::query_at(session, broker, address, &query(topic, key), true).await
-        });
-        for outcome in queries.await {
-            match outcome {
-                Ok(mut here) => found.append(&mut here),
-                // A user may be allowed to read only some topics.
-                Err(error) if error.is(ResponseCode::NoPermission) && !rest.is_empty() => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-    Ok(found)
 }

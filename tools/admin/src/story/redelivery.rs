@@ -7,11 +7,12 @@ use client::Message;
 use protocol::message::MessageExt;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic};
 
-use super::copies::{Brokers, about, query};
+use super::copies::{Brokers, about};
 use super::facts::GroupFacts;
 use super::origin::Origin;
 use crate::error::AdminError;
-use crate::messages::{Found, query_each, raw_compression};
+use crate::key_search::{Cursor, Stored};
+use crate::messages::{Found, raw_compression};
 use crate::session::Session;
 
 const NO_ORIGINAL: &str = "its consumers read no retry topic, and the original message is not found, which retention may have \
@@ -142,7 +143,8 @@ impl Plan {
                 && stored.body == copy.body
                 && copy.properties.iter().all(|(name, value)| stored.properties.get(name) == Some(value));
         };
-        query_each(session, &found.address, &query(&copy.topic, key), true, compare).await?;
+        let cursor = Cursor::new(&found.broker, &found.address, &copy.topic, key).since(Stored::of(found));
+        cursor.each(session, true, compare).await?;
         Ok(is_repeat)
     }
 

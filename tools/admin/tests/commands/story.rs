@@ -1,5 +1,6 @@
 //! A message's story and its redelivery, on two brokers with push consumers and consumers that pop.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -382,5 +383,96 @@ async fn half_and_delayed_messages_are_found_before_consumers_see_them() {
 
     let unknown = story::by_id(&cluster.session, None, "7F00000100002A9F00000000000FFFFF").await.unwrap_err();
     assert!(matches!(unknown, admin::AdminError::MessageUnknown { .. }), "{unknown}");
+    cluster.stop().await;
+}
+
+impl Cluster {
+    /// Fills an index file of `b` with keys of `T`. Returns all its index files, oldest first.
+    async fn seal_index_file(&self) -> Vec<PathBuf> {
+        for _ in 0..35 {
+            self.send(Message::new("T", "filler").with_keys(&vec!["k"; 15_000])).await;
+        }
+        self.brokers[1].parts().store.checkpoint().unwrap();
+        let entries = self.directory.path().join("b/keyindex").read_dir().unwrap();
+        let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        files.retain(|path| path.extension().is_some_and(|extension| extension == "idx"));
+        files.sort();
+        files
+    }
+
+    /// Sends what a consumer's client sends when a message has used up its attempts.
+    async fn dead_letter(&self, sent: &SendResult, group: &str) {
+        let position = OffsetMessageId::parse(&sent.offset_message_ids[0]).unwrap().physical_offset;
+        let request = RemotingCommand::request(RequestCode::ConsumerSendMsgBack)
+            .with_ext("offset", &position.to_string())
+            .with_ext("group", group)
+            .with_ext("delayLevel", "-1");
+        assert_eq!(self.ask(request).await.code, 0);
+    }
+}
+
+fn roles(story: &Story) -> Vec<&str> {
+    story.records.iter().map(|record| &*record.role).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_story_is_complete_and_a_recent_one_reads_no_old_index_file() {
+    let cluster = Cluster::start().await;
+    let consumer = cluster.consumer(cluster.config("G", "A"), |_| ConsumeOutcome::Success).await;
+    // The producer's clock is decades ahead.
+    let old = Message::new("T", "old").with_tag("A").with_unique_key("01AABBCCDDEEFF12347000000000000007");
+    let old = cluster.send(old).await;
+    let timer = cluster.send(Message::new("T", "timer").with_delay(Duration::from_secs(7_200))).await;
+    cluster.reaches(&old, "G", State::Consumed, None).await;
+    consumer.stop().await;
+    for _ in 0..3 {
+        cluster.seal_index_file().await;
+    }
+    let repeated = || Message::new("T", "recent").with_unique_key("repeated");
+    let recent = cluster.send(repeated()).await;
+    let files = cluster.seal_index_file().await;
+    assert_eq!(files.len(), 4);
+    cluster.send(repeated()).await;
+    cluster.dead_letter(&old, "G").await;
+    cluster.producer.recall("T", timer.recall_handle.as_ref().unwrap()).await.unwrap();
+
+    for (sent, expected) in [(&old, ["stored", "dead letter of G"]), (&timer, ["delayed", "recalled"])] {
+        let story = cluster.story(sent).await;
+        assert_eq!(roles(&story), expected);
+        for id in [sent.message_id(), &story.records[1].offset_id] {
+            assert_eq!(story::by_id(&cluster.session, Some("T"), id).await.unwrap().records, story.records);
+        }
+    }
+
+    // A query fails if it needs this file.
+    std::fs::remove_file(&files[1]).unwrap();
+    assert!(story::by_id(&cluster.session, Some("T"), old.message_id()).await.is_err());
+    for topic in [Some("T"), None] {
+        let story = story::by_id(&cluster.session, topic, recent.message_id()).await.unwrap();
+        assert_eq!(roles(&story), ["stored", "stored"]);
+        assert_ne!(story.groups[0].state, State::Unknown, "{story}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_of_a_deleted_topic_is_found_and_a_malformed_scope_is_refused() {
+    let cluster = Cluster::start().await;
+    let sent = cluster.send(Message::new("T", "body")).await;
+    let query = |files| {
+        RemotingCommand::request(RequestCode::QueryMessage)
+            .with_ext("topic", "T")
+            .with_ext("key", sent.message_id())
+            .with_ext("maxNum", "1")
+            .with_ext("beginTimestamp", "0")
+            .with_ext("endTimestamp", &i64::MAX.to_string())
+            .with_ext("searchFiles", files)
+    };
+    assert_eq!(cluster.ask(query("1")).await.code, 0);
+    assert!(cluster.ask(query("-1")).await.remark.unwrap().contains("invalid searchFiles"));
+    let delete = RemotingCommand::request(RequestCode::DeleteTopicInBroker).with_ext("topic", "T");
+    assert_eq!(cluster.ask(delete).await.code, 0);
+    let found = story::find(&cluster.session, Some("T"), sent.message_id()).await.unwrap();
+    assert_eq!(found.message.body, "body");
     cluster.stop().await;
 }

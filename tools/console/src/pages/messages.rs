@@ -1,8 +1,8 @@
 //! Finding messages by id, by key, by time and by offset, and the story of one.
 
 use admin::AdminError;
-use admin::messages::{self, Found};
-use admin::story::{self, Consumers, GroupStory, State, Story};
+use admin::messages::Found;
+use admin::story::{self, Consumers, GroupStory, Record, State, Story};
 use admin::trace::{self, TraceType};
 use protocol::message::MessageExt;
 use protocol::{Bytes, topic};
@@ -99,8 +99,8 @@ struct Trace {
     is_success: bool,
 }
 
-/// The traces of a message, the oldest first.
-async fn traces(console: &Console, id: &str, late: &mut Late) -> Vec<Trace> {
+/// The traces of a message, the oldest first. `first` is its oldest record.
+async fn traces(console: &Console, id: &str, first: Option<&Record>, late: &mut Late) -> Vec<Trace> {
     let header = listing::query(topic::TRACE, id);
     let mut traces = Vec::new();
     // Most clusters have no trace topic.
@@ -116,7 +116,7 @@ async fn traces(console: &Console, id: &str, late: &mut Late) -> Vec<Trace> {
             }));
         };
         let _place = console.readers.place().await;
-        let outcome = messages::query_each(&console.session, &address, &header, false, add).await;
+        let outcome = story::query_since(&console.session, first, &broker, &address, &header, add).await;
         if outcome.is_err_and(|error| is_silence(&error)) {
             late.note(&broker, 0);
         }
@@ -147,7 +147,8 @@ pub(super) async fn show(console: &Console, values: &Question) -> Result<Followe
     };
     let consumers = story.iter().flat_map(|story| &story.groups).map(Consumption::of).collect();
     let mut late = Late::default();
-    let traces = traces(console, &found.message.message_id(), &mut late).await;
+    let first = story.as_ref().and_then(|story| story.records.first());
+    let traces = traces(console, &found.message.message_id(), first, &mut late).await;
     Ok(Followed { message, story, story_error, consumers, traces, late })
 }
 

@@ -1,0 +1,166 @@
+//! Reads the messages of one topic and one broker that have a unique key, a few index files at a time, newest first.
+//!
+//! A broker of RocketMQ or of an earlier release ignores the scope of a request. Its first response then covers its whole log.
+
+use std::collections::BTreeMap;
+
+use protocol::header::QueryMessageRequestHeader;
+use protocol::message::MessageExt;
+use protocol::{Bytes, RemotingCommand};
+
+use crate::error::AdminError;
+use crate::messages::{Found, SAME_KEY_MAX, query_request, read_query};
+use crate::session::Session;
+
+/// A request covers at most so many index files, so that a slow disk can respond in time.
+pub(super) const FILES_MAX: u64 = 256;
+/// How far the clocks of two brokers may differ before a search misses a later copy.
+const CLOCKS_DIFFER_MS: i64 = 3_600_000;
+/// A response with this many bytes may lack older copies.
+const FULL_PAGE_BYTES: usize = 2 << 20;
+
+/// Where and when a message was stored. Its retries, dead letters and traces come later.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stored<'a> {
+    pub(crate) broker: &'a str,
+    pub(crate) position: u64,
+    pub(crate) time_ms: i64,
+}
+
+impl<'a> Stored<'a> {
+    pub(crate) fn of(found: &'a Found) -> Self {
+        let Found { broker, message, .. } = found;
+        Self { broker, position: message.physical_offset, time_ms: message.store_timestamp }
+    }
+}
+
+/// A search, and how far it has come.
+#[derive(Debug)]
+pub(crate) struct Cursor {
+    pub(super) broker: String,
+    address: String,
+    pub(crate) header: QueryMessageRequestHeader,
+    /// The first physical offset that counts.
+    from: u64,
+    /// The log before this position is left; 0 if only tiered storage is, and `None` at the end.
+    pub(crate) before: Option<u64>,
+    /// Whether the broker may skip messages that are in no consume queue, as those of a deleted topic.
+    pub(crate) is_queued_only: bool,
+    /// Messages with their bodies are limited to one response for each step.
+    keeps_bodies: bool,
+}
+
+impl Cursor {
+    /// Searches the whole log, and drops the messages' bodies.
+    pub(crate) fn new(broker: &str, address: &str, topic: &str, key: &str) -> Self {
+        Self {
+            broker: broker.to_owned(),
+            address: address.to_owned(),
+            header: QueryMessageRequestHeader {
+                topic: topic.into(),
+                key: key.into(),
+                max_num: SAME_KEY_MAX,
+                begin_timestamp: 0,
+                end_timestamp: i64::MAX,
+            },
+            from: 0,
+            before: Some(u64::MAX),
+            is_queued_only: true,
+            keeps_bodies: false,
+        }
+    }
+
+    pub(crate) fn with_bodies(self) -> Self {
+        Self { keeps_bodies: true, ..self }
+    }
+
+    /// Lets the broker skip what is older than a message. Only on another broker does that depend on a clock.
+    pub(crate) fn since(mut self, first: Stored<'_>) -> Self {
+        if self.broker == first.broker {
+            self.from = first.position;
+        } else {
+            self.header.begin_timestamp = first.time_ms.saturating_sub(CLOCKS_DIFFER_MS).max(0);
+        }
+        self
+    }
+
+    /// Searches all that is left.
+    pub(crate) async fn rest(mut self, session: &Session) -> Result<Vec<Found>, AdminError> {
+        let mut found = Vec::new();
+        while self.before.is_some() {
+            found.append(&mut self.step(session, FILES_MAX).await?);
+        }
+        super::sort(&mut found);
+        Ok(found)
+    }
+
+    /// Calls `each` with the messages of one response for the whole search.
+    pub(crate) async fn each(
+        &self,
+        session: &Session,
+        is_unique: bool,
+        each: impl FnMut(MessageExt),
+    ) -> Result<(), AdminError> {
+        self.ask(session, self.request(&self.header, is_unique), each).await.map(drop)
+    }
+
+    /// Searches the next index files. A response has only the newest copies, so a full one is followed by a query for older ones.
+    /// An error ends the search.
+    pub(super) async fn step(&mut self, session: &Session, files: u64) -> Result<Vec<Found>, AdminError> {
+        let Some(before) = self.before.take() else { return Ok(Vec::new()) };
+        let mut header = self.header.clone();
+        let mut copies = BTreeMap::new();
+        let mut next_before = None;
+        loop {
+            let request = self
+                .request(&header, true)
+                .with_ext("searchBefore", &before.to_string())
+                .with_ext("searchFiles", &files.to_string());
+            let known = copies.len();
+            let mut count = 0;
+            let mut bytes = 0;
+            let mut oldest = header.end_timestamp;
+            let add = |mut message: MessageExt| {
+                count += 1;
+                bytes += message.store_size;
+                oldest = oldest.min(message.store_timestamp);
+                if !self.keeps_bodies {
+                    message.body = Bytes::new();
+                }
+                copies.insert(message.physical_offset, message);
+            };
+            next_before = next_before.max(self.ask(session, request, add).await?);
+            let has_new = copies.len() > known;
+            let is_full = count >= SAME_KEY_MAX || bytes >= FULL_PAGE_BYTES;
+            // Such a broker would be asked forever.
+            let ignores_time = !has_new && copies.values().all(|copy| copy.store_timestamp > oldest);
+            if !is_full || ignores_time || self.keeps_bodies {
+                break;
+            }
+            header.end_timestamp = if has_new { oldest } else { oldest - 1 };
+        }
+        self.before = next_before.filter(|next| *next < before);
+        let found = |message| Found { broker: self.broker.clone(), address: self.address.clone(), message };
+        Ok(copies.into_values().map(found).collect())
+    }
+
+    fn request(&self, header: &QueryMessageRequestHeader, is_unique: bool) -> RemotingCommand {
+        query_request(header, is_unique)
+            .with_ext("searchFrom", &self.from.to_string())
+            .with_ext("searchQueuedOnly", &self.is_queued_only.to_string())
+    }
+
+    /// Returns the position before which the search continues.
+    async fn ask(
+        &self,
+        session: &Session,
+        request: RemotingCommand,
+        each: impl FnMut(MessageExt),
+    ) -> Result<Option<u64>, AdminError> {
+        let outcome = read_query(session, &self.address, request, each).await?;
+        if let Some(reason) = outcome.partial {
+            crate::warn(&format!("{}: {reason}", self.address));
+        }
+        Ok(outcome.next_before)
+    }
+}

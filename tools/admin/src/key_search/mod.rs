@@ -1,0 +1,128 @@
+//! Searches for a unique key from the end of the log, so that a recent message costs the same in a log of any size (docs/adr/0093).
+//!
+//! Always true: a search that finds nothing has covered all that its cursors cover, or has a failure.
+
+mod cursor;
+mod id_time;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt, stream};
+use protocol::ResponseCode;
+
+use self::cursor::FILES_MAX;
+pub(crate) use self::cursor::{Cursor, Stored};
+pub(crate) use self::id_time::likely_times;
+use crate::error::AdminError;
+use crate::messages::{Found, SAME_KEY_MAX};
+use crate::session::Session;
+
+/// Requests, or chains of requests, that are in flight at a time.
+const CONCURRENT_MAX: usize = 16;
+
+/// Runs cursors, and remembers the brokers that have failed, so that it waits for each only once.
+pub(crate) struct Search<'a> {
+    session: &'a Session,
+    failed: BTreeSet<String>,
+    /// The last failure of a broker.
+    pub(crate) failure: Option<AdminError>,
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn new(session: &'a Session) -> Self {
+        Self { session, failed: BTreeSet::new(), failure: None }
+    }
+
+    /// Moves all cursors back in growing steps, until the messages that they have found are enough. A producer may have repeated
+    /// its send, so the search then continues up to an index file without a further copy. Returns the messages, oldest first.
+    pub(crate) async fn backwards(
+        &mut self,
+        mut cursors: Vec<Cursor>,
+        is_enough: impl Fn(&[Found]) -> bool,
+    ) -> Vec<Found> {
+        let mut found = Vec::new();
+        let mut files = 1;
+        loop {
+            cursors.retain(|cursor| cursor.before.is_some() && !self.failed.contains(&cursor.broker));
+            let had_enough = is_enough(&found);
+            let is_local = cursors.iter().any(|cursor| cursor.before > Some(0));
+            if cursors.is_empty() || (had_enough && !is_local) {
+                return found;
+            }
+            let known = found.len();
+            // Tiered storage is slow, so it comes after all local files.
+            let due = cursors.iter_mut().filter(|cursor| !is_local || cursor.before > Some(0)).collect();
+            found.append(&mut self.step(due, if had_enough { 1 } else { files }).await);
+            sort(&mut found);
+            if had_enough && (found.len() == known || found.len() >= SAME_KEY_MAX as usize) {
+                return found;
+            }
+            files = FILES_MAX.min(2 * files);
+        }
+    }
+
+    /// Searches a topic on these brokers as if it had been deleted. Unlike other searches, this one fails for a user who may not
+    /// read the topic.
+    pub(crate) async fn unqueued(
+        &mut self,
+        brokers: &BTreeMap<String, String>,
+        topic: &str,
+        key: &str,
+    ) -> Vec<Found> {
+        let mut cursors = cursors(brokers, &[topic], key);
+        cursors.iter_mut().for_each(|cursor| cursor.is_queued_only = false);
+        self.backwards(cursors, |found| !found.is_empty()).await
+    }
+
+    async fn step(&mut self, cursors: Vec<&mut Cursor>, files: u64) -> Vec<Found> {
+        // A broker's first query shows whether it responds.
+        let mut brokers = BTreeSet::new();
+        let (first, rest): (Vec<_>, Vec<_>) =
+            cursors.into_iter().partition(|cursor| brokers.insert(cursor.broker.clone()));
+        let session = self.session;
+        let mut found = Vec::new();
+        for mut cursors in [first, rest] {
+            cursors.retain(|cursor| !self.failed.contains(&cursor.broker));
+            let outcomes = concurrently(&mut cursors, |cursor| cursor.step(session, files)).await;
+            for (cursor, outcome) in cursors.iter().zip(outcomes) {
+                match outcome {
+                    Ok(mut here) => found.append(&mut here),
+                    // A user may be allowed to read only some topics.
+                    Err(error) if error.is(ResponseCode::NoPermission) && cursor.is_queued_only => {}
+                    Err(error) => {
+                        self.failed.insert(cursor.broker.clone());
+                        self.failure = Some(error);
+                    }
+                }
+            }
+        }
+        found
+    }
+}
+
+/// A cursor for each of these topics on each broker, for messages with their bodies. `brokers` has addresses by name.
+pub(crate) fn cursors(brokers: &BTreeMap<String, String>, topics: &[&str], key: &str) -> Vec<Cursor> {
+    let mut cursors = Vec::new();
+    for (broker, address) in brokers {
+        cursors.extend(topics.iter().map(|topic| Cursor::new(broker, address, topic, key).with_bodies()));
+    }
+    cursors
+}
+
+/// Calls `ask` for each item, some at a time. The results have the order of the items.
+pub(crate) async fn concurrently<T, F: Future>(
+    items: impl IntoIterator<Item = T>,
+    ask: impl Fn(T) -> F,
+) -> Vec<F::Output> {
+    let futures: Vec<F> = items.into_iter().map(ask).collect();
+    stream::iter(futures).buffered(CONCURRENT_MAX).collect().await
+}
+
+/// Sorts copies, oldest first, and removes those that were found twice.
+pub(crate) fn sort(copies: &mut Vec<Found>) {
+    fn order(found: &Found) -> (i64, u64, &str) {
+        (found.message.store_timestamp, found.message.physical_offset, &found.broker)
+    }
+    copies.sort_by(|one, other| order(one).cmp(&order(other)));
+    copies.dedup_by(|one, other| order(one) == order(other));
+}
