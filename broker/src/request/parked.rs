@@ -2,13 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use protocol::{RequestCode, own_fields};
+use protocol::own_fields;
 
 use super::reply::Reply;
 use super::row::{Request, Terms};
 
 /// The leader holds no request for longer.
 const HOLD_MAX: Duration = Duration::from_secs(120);
+/// The field with the time from which a leader counts a pop's hold. If it is absent or 0, the hold begins with the pop's arrival.
+const BORN_TIME: &str = "bornTime";
 
 /// A request that waits for a leader.
 pub(super) struct Parked {
@@ -46,14 +48,18 @@ impl Parked {
         self
     }
 
-    /// A pop that is held for longer than its client waits would hide messages that its client never gets.
+    /// Moves the start of the hold forward, and keeps its end. A pop that is held for longer than its client waits would hide
+    /// messages that its client never gets.
     pub(super) fn shorten_hold(&mut self, by: Duration) {
         let Some(field) = self.terms.hold else { return };
-        // A leader counts the polling time of an ordinary pop from the time of its birth, if it has one.
-        let is_lite = self.request.command.request_code() == Some(RequestCode::PopLiteMessage);
-        if is_lite || self.request.time("bornTime").is_zero() {
-            let left = self.hold().saturating_sub(by);
-            self.request.command.ext_fields.insert_i64(field, left.as_millis() as i64);
+        let hold_ms = self.hold().as_millis() as i64;
+        let born_ms = self.request.time(BORN_TIME).as_millis() as i64;
+        // A millisecond remains, because a leader serves a pop without a hold however late it is.
+        let spent_ms = (by.as_millis() as i64).min(hold_ms - 1).max(0);
+        let fields = &mut self.request.command.ext_fields;
+        fields.insert_i64(field, hold_ms - spent_ms);
+        if born_ms > 0 {
+            fields.insert_i64(BORN_TIME, born_ms.saturating_add(spent_ms));
         }
     }
 }

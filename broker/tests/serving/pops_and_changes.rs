@@ -14,6 +14,7 @@ use crate::popping::{
 };
 use crate::simulated::World;
 use crate::support::Client;
+use crate::trio::Trio;
 
 /// Longer than the time whose acknowledgements a killed broker may forget.
 const KEPT: Duration = Duration::from_secs(6);
@@ -263,4 +264,28 @@ async fn a_consumer_keeps_its_queues_when_its_assignment_is_unknown() {
     let body = protocol::body::QueryAssignmentResponseBody::decode(&answer.body).expect("a body");
     assert_eq!(body.message_queue_assignments, None);
     broker.stop().await.expect("it stops");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_leaders_keeps_the_end_of_a_pop_whatever_the_consumers_clock() {
+    let trio = Trio::start(&[]).await;
+    send_all(&trio.client(0), &["a"]).await;
+    let ask = Ask { tags: "other", wait: Duration::from_secs(5), ..ANY };
+    for (ahead_ms, expected_ms) in [(0, 5_000), (1_000, 5_000), (10_000, 5_000), (-1_000, 4_000)] {
+        // The consumer asks the leader, the next leader, and the third replica.
+        for distance in 0..3 {
+            let leader = trio.leader().await;
+            let client = trio.client((leader + distance) % 3);
+            let header = request(trio.now_ms() + ahead_ms, ask);
+            let began = tokio::time::Instant::now();
+            let (answer, ()) = tokio::join!(client.ask(RequestCode::PopMessage, &header), async {
+                tokio::time::sleep(Duration::from_secs(3)).await;
+                trio.hand_over_to((leader + 1) % 3).await;
+            });
+            let took_ms = began.elapsed().as_millis();
+            assert_eq!(popped(&answer, ask), []);
+            assert!(took_ms.abs_diff(expected_ms) < 500, "{ahead_ms} ms ahead, at {distance}: {took_ms} ms");
+        }
+    }
+    trio.stop().await;
 }
