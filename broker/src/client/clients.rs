@@ -29,11 +29,15 @@ use crate::config::LiveConfig;
 use crate::consumer_group::GroupTable;
 use crate::consumer_offset::OffsetTable;
 use crate::error::BrokerError;
-use crate::request::{Caller, ClientChannel};
+use crate::request::{Caller, ClientChannel, OtherReplicas};
 use crate::stats::{StatName, Stats};
 
 /// How long a client may take to report its subscriptions.
 const SUBSCRIPTIONS_WITHIN: Duration = Duration::from_secs(1);
+/// In a leader's GET_CONSUMER_RUNNING_INFO: the address of the member to ask, in place of its client id.
+pub(super) const MEMBER_ADDRESS: &str = "memberAddress";
+/// In the response: that member's client id.
+pub(super) const MEMBER_ID: &str = "memberId";
 /// How long a request waits for a replica that starts to copy its peers' consumers.
 const COPIED_WITHIN: Duration = Duration::from_millis(1_500);
 
@@ -283,22 +287,34 @@ impl Clients {
 
     /// Asks a client for the subscriptions of its group: it has a newer one than in its last heartbeat, and may send the next
     /// heartbeat only after 30 s.
-    pub(crate) async fn ask_subscriptions(&self, group: &str, channel: &dyn ClientChannel) {
+    pub(crate) async fn ask_subscriptions(&self, group: &str, caller: &Caller, replicas: &OtherReplicas) {
         let header =
             GetConsumerRunningInfoRequestHeader { consumer_group: group.into(), ..Default::default() };
         let command = RemotingCommand::request_with(RequestCode::GetConsumerRunningInfo, &header);
-        let (sender, receiver) = oneshot::channel();
-        channel.ask(command, SUBSCRIPTIONS_WITHIN, Box::new(move |outcome| drop(sender.send(outcome))));
-        let answer = receiver.await.ok().and_then(Result::ok);
-        match answer.and_then(|answer| ConsumerRunningInfo::decode(&answer.body).ok()) {
-            Some(info) => {
-                self.describe(group, channel.id(), &info.subscription_set);
-                self.registry.write().subscribe(group, info.subscription_set);
-            }
-            None => {
-                tracing::debug!(group, peer = %channel.peer(), "a consumer did not say what it subscribes to")
-            }
-        }
+        let answer = if caller.is_forwarded() {
+            // Only the follower has the connection of this request.
+            let command = command.with_ext(MEMBER_ADDRESS, &caller.address().to_string());
+            replicas.ask_any(command, SUBSCRIPTIONS_WITHIN).await
+        } else {
+            let (sender, receiver) = oneshot::channel();
+            caller.channel().ask(
+                command,
+                SUBSCRIPTIONS_WITHIN,
+                Box::new(move |outcome| drop(sender.send(outcome))),
+            );
+            receiver.await.ok().and_then(Result::ok)
+        };
+        let Some(info) = answer.as_ref().and_then(|answer| ConsumerRunningInfo::decode(&answer.body).ok())
+        else {
+            tracing::debug!(group, peer = %caller.address(), "a consumer did not say what it subscribes to");
+            return;
+        };
+        // The client of a follower sends its heartbeats here on another connection.
+        let heartbeat_connection = answer.filter(|_| caller.is_forwarded()).and_then(|answer| {
+            Some(self.read().consumer_group(group)?.find(answer.ext_fields.get(MEMBER_ID)?)?.connection_id)
+        });
+        self.describe(group, heartbeat_connection.unwrap_or(caller.number()), &info.subscription_set);
+        self.registry.write().subscribe(group, info.subscription_set);
     }
 
     /// Gives a relayed consumer's subscriptions to its group. If it has none, it gets those of the group: only the endpoint with its

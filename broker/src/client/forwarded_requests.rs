@@ -1,5 +1,6 @@
 //! Requests of tools that the broker forwards to a client.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use runtime::Pool;
 use store::MessageStore;
 use tokio::sync::oneshot;
 
-use super::clients::Clients;
+use super::clients::{Clients, MEMBER_ADDRESS, MEMBER_ID};
 use super::registry::Client;
 use crate::config::Identity;
 use crate::error::BrokerError;
@@ -52,6 +53,11 @@ pub(super) fn rows(service: &Arc<ForwardedRequests>) -> Vec<Row> {
 /// GET_CONSUMER_RUNNING_INFO.
 async fn running_info(service: Arc<ForwardedRequests>, request: Request) -> Answer {
     let header: GetConsumerRunningInfoRequestHeader = request.header()?;
+    if let Some(address) = request.command.ext_fields.get(MEMBER_ADDRESS) {
+        let client = service.find_at(&header.consumer_group, address)?;
+        let command = RemotingCommand::request_with(RequestCode::GetConsumerRunningInfo, &header);
+        return Ok(pass_on(&client, command).await?.with_ext(MEMBER_ID, &client.client_id));
+    }
     let found = service.find(&header.consumer_group, &header.client_id);
     if let Err(BrokerError::ConsumerOffline { .. }) = &found {
         // It may be connected to another replica.
@@ -123,6 +129,15 @@ impl ForwardedRequests {
             return Err(BrokerError::ClientTooOld { client: client_id, group, version });
         }
         Ok(client)
+    }
+
+    /// The member that is connected from this address.
+    fn find_at(&self, group: &str, address: &str) -> Result<Client, BrokerError> {
+        let address = address.parse::<SocketAddr>().ok();
+        let clients = self.clients.read();
+        let mut members = clients.consumer_group(group).into_iter().flat_map(|group| group.members());
+        let found = members.find(|client| Some(client.channel.peer()) == address).cloned();
+        found.ok_or_else(|| BrokerError::ConsumerOffline { group: group.to_owned() })
     }
 
     fn asked_members(&self, header: &GetConsumerStatusRequestHeader) -> Vec<Client> {

@@ -147,6 +147,7 @@ fn send_back(parts: &BrokerParts) -> Arc<SendBack> {
 
 fn puller(parts: &BrokerParts) -> Arc<Puller> {
     Puller::new(PullerParts {
+        replicas: OtherReplicas::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
         backlog_reads: Arc::clone(&parts.backlog_reads),
         topics: Arc::clone(&parts.topics),
         groups: Arc::clone(&parts.group_writer),

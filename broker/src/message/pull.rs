@@ -5,6 +5,7 @@
 //! thread. `long_polling` keeps the pulls that wait.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,7 @@ use crate::consumer_group::{Group, GroupWriter};
 use crate::consumer_offset::{Consumer, OffsetChange, OffsetTable};
 use crate::error::BrokerError;
 use crate::log::{BrokerLog, LogError, MissingOffset, fence};
-use crate::request::{Caller, DOWNLOADS_MAX, Responder, unsigned};
+use crate::request::{Caller, DOWNLOADS_MAX, OtherReplicas, Responder, unsigned};
 use crate::state::Change;
 use crate::stats::Stats;
 use crate::topic::{Topic, TopicTable};
@@ -48,6 +49,7 @@ pub(crate) struct PullerParts {
     pub(crate) groups: Arc<GroupWriter>,
     pub(crate) offsets: Arc<OffsetTable>,
     pub(crate) clients: Arc<Clients>,
+    pub(crate) replicas: OtherReplicas,
     pub(crate) store: Arc<MessageStore>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
@@ -65,8 +67,8 @@ pub(crate) struct PullerParts {
 #[derive(Debug)]
 pub(crate) struct Puller {
     pub(super) parts: PullerParts,
-    /// Clients that are being asked for their subscriptions, by connection.
-    asking: Mutex<HashMap<u64, Arc<tokio::sync::Mutex<()>>>>,
+    /// Clients that are being asked for their subscriptions, by address: the clients of a follower share its connection.
+    asking: Mutex<HashMap<SocketAddr, Arc<tokio::sync::Mutex<()>>>>,
     pub(super) filter_memory: FilterMemory,
 }
 
@@ -173,15 +175,15 @@ impl Puller {
         }
         let name = &group.config.group_name;
         let client = reply.caller().clone();
-        let turn = Arc::clone(self.asking.lock().entry(client.number()).or_default());
+        let turn = Arc::clone(self.asking.lock().entry(client.address()).or_default());
         let alone = turn.lock().await;
         let known = self.parts.clients.read().subscription(name, &header.topic);
         let known = known.and_then(|(_, subscription)| subscription);
         if known.is_some_and(|known| known.data.sub_version < header.sub_version) {
-            self.parts.clients.ask_subscriptions(name, &**client.channel()).await;
+            self.parts.clients.ask_subscriptions(name, &client, &self.parts.replicas).await;
         }
         drop(alone);
-        self.asking.lock().remove(&client.number());
+        self.asking.lock().remove(&client.address());
         match self.check(&header, Arc::clone(&group), reply) {
             Ok(pull) => self.start(pull),
             Err((error, reply)) => reply.answer(Err(error)),

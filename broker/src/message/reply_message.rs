@@ -33,7 +33,7 @@ pub(super) fn pass_on(sends: &Arc<SendRequests>, request: Request, reply: Reply)
         return client.channel.ask(push, ANSWER_WITHIN, done);
     }
     sends.tasks.spawn(of_process(async move {
-        let has_arrived = there.replicas.ask_any(push, ANSWER_WITHIN).await;
+        let has_arrived = there.replicas.ask_any(push, ANSWER_WITHIN).await.is_some();
         let offline = BrokerError::ReplyClientOffline { client: client_id };
         end(&there, request, reply, if has_arrived { Ok(()) } else { Err(offline) });
     }));

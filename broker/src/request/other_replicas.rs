@@ -26,6 +26,12 @@ pub(crate) struct OtherReplicas {
     credentials: Option<Credentials>,
 }
 
+impl std::fmt::Debug for OtherReplicas {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OtherReplicas").finish_non_exhaustive()
+    }
+}
+
 impl OtherReplicas {
     pub(crate) fn new(log: Arc<dyn BrokerLog>, config: &Config, network: &Network) -> Self {
         let credentials = config.auth.credentials();
@@ -56,8 +62,12 @@ impl OtherReplicas {
         answers.filter(|answer| answer.response_code() == Some(ResponseCode::Success)).collect()
     }
 
-    /// Sends a request to all of them and to the standbys, and returns as soon as one has served it; false if none has.
-    pub(crate) async fn ask_any(&self, command: RemotingCommand, within: Duration) -> bool {
+    /// Sends a request to all of them and to the standbys, and returns the first successful response.
+    pub(crate) async fn ask_any(
+        &self,
+        command: RemotingCommand,
+        within: Duration,
+    ) -> Option<RemotingCommand> {
         let (command, others) = (
             self.about_own_clients(command),
             self.log.replica().map(RaftReplica::others_and_standbys).unwrap_or_default(),
@@ -65,11 +75,13 @@ impl OtherReplicas {
         let mut asked: FuturesUnordered<_> =
             others.iter().map(|address| self.client.call(address, command.clone(), within)).collect();
         while let Some(answer) = asked.next().await {
-            if answer.is_ok_and(|answer| ResponseCode::Success == answer.code) {
-                return true;
+            if let Ok(answer) = answer
+                && ResponseCode::Success == answer.code
+            {
+                return Some(answer);
             }
         }
-        false
+        None
     }
 
     /// Asks one of them; `None` if it does not answer in time.

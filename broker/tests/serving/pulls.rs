@@ -1,6 +1,7 @@
 //! Pulls, long polling and filters.
 
 use crate::support::{WAIT_MAX, consumer, pull_header, pulled, start, until};
+use crate::trio::Trio;
 use protocol::body::{Body, ConsumerRunningInfo};
 use protocol::header::PullMessageRequestHeader;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
@@ -285,4 +286,31 @@ async fn a_consumer_whose_heartbeat_is_late_is_asked_what_it_subscribes_to() {
     };
     assert_eq!(client.pull_with(&header).await.bodies(), ["a"]);
     served.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_asks_the_consumer_of_a_forwarded_pull_what_it_subscribes_to() {
+    let trio = Trio::start(&[]).await;
+    trio.hand_over_to(0).await;
+    // The replicas announce their addresses to each other.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    let (bystander, at_leader, at_follower) = (trio.client(1), trio.client(0), trio.client(1));
+    at_leader.send("TopicA", 0, "a", "").await;
+    for (client, id) in [(&bystander, "c1"), (&at_leader, "c2"), (&at_follower, "c2")] {
+        client.consume(id, "G", "TopicA", "*").await;
+    }
+    let newer = consumer("c2", "G", "TopicA", "*", 2).consumer_data_set.remove(0).subscription_data_set;
+    at_follower.answers_with(
+        ConsumerRunningInfo { subscription_set: newer, ..ConsumerRunningInfo::default() }.encode(),
+    );
+    let at_end = PullMessageRequestHeader { sys_flag: 0, sub_version: 2, ..pull_header("G", "TopicA", 0, 1) };
+
+    let began = tokio::time::Instant::now();
+    assert_eq!(trio.client(1).pull_with(&at_end).await.code, 25, "this connection is no member's");
+    let (first, second) = tokio::join!(at_follower.pull_with(&at_end), at_follower.pull_with(&at_end));
+    assert_eq!((first.code, second.code), (19, 19));
+    assert_eq!(began.elapsed().as_secs(), 0, "no request has timed out");
+    assert_eq!(at_follower.pushes(RequestCode::GetConsumerRunningInfo), 1);
+    assert_eq!(bystander.pushes(RequestCode::GetConsumerRunningInfo), 0);
+    trio.stop().await;
 }
