@@ -431,6 +431,11 @@ impl BrokerParts {
         self.log.replica().into_iter().flat_map(RaftReplica::gave_away_for).collect()
     }
 
+    /// How often this replica of a Raft group began a transfer to a preferred leader.
+    pub fn preferred_transfers(&self) -> u64 {
+        self.log.replica().map_or(0, RaftReplica::preferred_transfers)
+    }
+
     /// How the state of a replica compares with that of its group.
     pub fn integrity(&self) -> Option<IntegrityStatus> {
         self.log.replica().map(RaftReplica::integrity)

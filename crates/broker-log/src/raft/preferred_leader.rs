@@ -6,6 +6,7 @@
 //! the leadership and lose it all day.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use config::number_of;
@@ -75,6 +76,13 @@ impl Preference {
     }
 }
 
+impl RaftReplica {
+    /// How often this replica began a transfer to a preferred leader.
+    pub fn preferred_transfers(&self) -> u64 {
+        self.preferred_transfers.load(Ordering::Relaxed)
+    }
+}
+
 /// Runs until it is dropped.
 pub(super) async fn keep_preferred_leading(replica: Arc<RaftReplica>) {
     let wanted: Vec<u64> = replica.config.get().raft.preferred().into_iter().filter_map(number_of).collect();
@@ -94,6 +102,7 @@ pub(super) async fn keep_preferred_leading(replica: Arc<RaftReplica>) {
             continue;
         }
         preference.note_try(replica.runtime.now());
+        replica.preferred_transfers.fetch_add(1, Ordering::Relaxed);
         match replica.transfer_leadership(Some(target), TRANSFER_WITHIN).await {
             Ok(()) => tracing::info!(target, "transferred leadership to the preferred replica"),
             Err(error) => {

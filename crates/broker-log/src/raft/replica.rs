@@ -68,6 +68,8 @@ pub struct RaftReplica {
     pub(super) reserve: Arc<Reserve>,
     /// How often this replica transferred the leadership because its machine was unhealthy.
     pub(super) gave_away: GaveAway,
+    /// How often it began a transfer to a preferred leader.
+    pub(super) preferred_transfers: AtomicU64,
     /// Whether the disk held up the log at the last examination of the machine.
     pub(super) is_held_up: watch::Sender<bool>,
     /// The term and the address of a leader that this replica's own log did not learn of yet.

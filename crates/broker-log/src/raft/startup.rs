@@ -174,6 +174,7 @@ impl ReplicaParts {
             room: RoomSearch::default(),
             reserve: self.reserve,
             gave_away: GaveAway::default(),
+            preferred_transfers: 0.into(),
             is_held_up: watch::Sender::new(false),
             led_elsewhere: Mutex::default(),
             history: Mutex::default(),

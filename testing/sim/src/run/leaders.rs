@@ -25,8 +25,6 @@ pub(super) struct Leaders {
     term: u64,
     /// The latest term in which a leader served, and when it did last.
     served: Option<(u64, u64)>,
-    /// The machine of that leader.
-    last_leader: Option<u8>,
     /// For how long each machine served in a term although a later leader had.
     overlaps: BTreeMap<(u8, u64), Duration>,
     /// When a leader was replaced, and the new term.
@@ -35,6 +33,10 @@ pub(super) struct Leaders {
     causes: BTreeSet<u64>,
     /// How often each machine has started and handed over. A restart can fit between two samples.
     counts: BTreeMap<u8, (u32, u64)>,
+    /// How often each machine has begun a transfer to a preferred leader.
+    transfers: BTreeMap<u8, u64>,
+    /// When the last such transfer began, until a preferred leader serves.
+    transfer_began: Option<u64>,
 }
 
 /// Takes samples of each group until it is dropped.
@@ -54,6 +56,7 @@ pub(super) async fn watch(
 
 impl Leaders {
     fn sample(&mut self, cluster: &Cluster, group: Group, now: u64) {
+        let mut preferred_term = None;
         for machine in cluster.brokers() {
             let broker = cluster.machine(machine).broker_of(group);
             let Some((log, broker)) = broker.and_then(|broker| Some((broker.raft_log()?, broker))) else {
@@ -68,13 +71,26 @@ impl Leaders {
             let status = log.status().borrow().clone();
             let serves = status.ready && broker.has_lease();
             self.note(machine, status.term, serves, now);
-            let has_taken_over = serves && self.last_leader.replace(machine) != Some(machine);
-            // `preferredLeaderIds` is the cause of this election, and of no other.
-            if has_taken_over
-                && broker.config.get().raft.preferred().contains(&format!("n{machine}").as_str())
-            {
-                self.elections.retain(|(_, term)| *term != status.term);
+            self.note_transfers(machine, broker.preferred_transfers(), now);
+            if serves && broker.config.get().raft.preferred().contains(&format!("n{machine}").as_str()) {
+                preferred_term = Some(status.term);
             }
+        }
+        if let Some(term) = preferred_term {
+            self.note_preferred_leader(term);
+        }
+    }
+
+    fn note_transfers(&mut self, machine: u8, count: u64, now: u64) {
+        if self.transfers.insert(machine, count).unwrap_or(0) < count {
+            self.transfer_began = Some(now);
+        }
+    }
+
+    /// Excuses the election of a preferred leader that serves in `won_term`, if a transfer began shortly before that election.
+    fn note_preferred_leader(&mut self, won_term: u64) {
+        if let Some(began) = self.transfer_began.take() {
+            self.elections.retain(|(at, term)| *term != won_term || !(began..=began + SHORTLY).contains(at));
         }
     }
 
@@ -143,6 +159,22 @@ mod tests {
             leaders.findings(&[]),
             ["leaders: a deposed leader serves: broker-1 in term 1, for 6.25s"]
         );
+    }
+
+    #[test]
+    fn only_a_recent_transfer_explains_that_a_preferred_leader_wins() {
+        for (transfers, began, findings) in [(0, 100, 1), (1, 90, 1), (1, 100, 0), (1, 101, 0)] {
+            let mut leaders = Leaders::default();
+            leaders.note(2, 1, true, 100 * SECOND);
+            leaders.note_transfers(2, transfers, began * SECOND);
+            leaders.note_transfers(2, transfers, 101 * SECOND);
+            leaders.note(1, 2, true, 101 * SECOND);
+            leaders.note_preferred_leader(2);
+            assert_eq!(leaders.findings(&[]).len(), findings, "{transfers} transfers at {began} s");
+            leaders.note(1, 3, true, 102 * SECOND);
+            leaders.note_preferred_leader(3);
+            assert_eq!(leaders.findings(&[]).len(), findings + 1, "a transfer explains one election");
+        }
     }
 
     #[test]
