@@ -21,6 +21,7 @@ concurrency:
 
 jobs:
   checks:
+    if: ${{ inputs.nightly-step != 'chart' }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.nightly-step && 350 || 120 }}
     container:
@@ -80,6 +81,29 @@ jobs:
             target/fuzz/*-oom-*
             target/fuzz/*-timeout-*
           if-no-files-found: ignore
+
+  # Not in a container, because kind needs the runner's Docker and /lib/modules. The runner also has Podman, Helm, Maven and Go.
+  chart:
+    if: ${{ inputs.nightly-step == 'chart' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    steps:
+      - name: Free disk space
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The trial upgrades from earlier releases.
+          fetch-depth: 0
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 17
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/nightly chart
 
   # For development only, so a release does not wait for it.
   macos:

@@ -12,7 +12,7 @@ jobs:
     strategy:
       matrix:
         # The empty name means .ci/run.
-        step: ["", console, fixed-seeds, interop-suite, jepsen-short, object-stores, packages]
+        step: ["", console, fixed-seeds, handbook, interop-suite, jepsen-short, object-stores, packages, systemd]
     uses: ./.github/workflows/ci.yml
     with:
       nightly-step: ${{ matrix.step }}
