@@ -24,8 +24,6 @@ from .traffic import Traffic
 from .waiting import need, wait
 
 FREEZE_SECONDS = 20
-# Clients get new routes within 30 s, and an idle connection is closed after 120 s.
-IDLE_CLOSED_SECONDS = 160
 # So many messages of each topic get the new tag while old and new consumers run.
 NEW_TAG_MESSAGES = 12
 # The doctor warns for ten minutes of a leader that has handed over because its disk was the first to fill.
@@ -86,15 +84,7 @@ def start(week: Week) -> None:
 def upgrade(week: Week) -> None:
     site = week.site
     site.download(week.package)
-    restarts = follow("operate/upgrade.md", "Upgrade")
-    if site.has_balancer:
-        site.operate(restarts)
-    else:
-        withdraw, publish = follow("../CHANGELOG.md", "gRPC clients of a virtual IP")
-        site.operate([withdraw])
-        time.sleep(IDLE_CLOSED_SECONDS)
-        site.operate(restarts, {"systemctl": "systemctl restart keepalived\nsystemctl"})
-        site.operate([publish])
+    site.operate(follow("operate/upgrade.md", "Upgrade"))
     site.operate(follow("operate/upgrade.md", "Update the generated files"))
 
 

@@ -14,6 +14,13 @@ NEW_NAME_SECONDS = 80
 UNCOMMITTED_SECONDS = 5
 # The applications ask for 5 s, and Python rounds down to whole ones.
 DELAY_SECONDS_MIN = 3.5
+# Several times a usual failover, and half of the 30 s after which a stuck client recovers by itself.
+PAUSE_SECONDS_MAX = 15
+# For the clients that are known to wait for such a timeout.
+TIMEOUT_SECONDS_MAX = 50
+# A stopped consumer's locks and unacknowledged messages are free after 60 s, and the next rebalance may be 20 s later.
+DEPLOYMENT_SECONDS_MAX = 100
+GRPC_CLIENTS = ("java-grpc", "python")
 
 
 class Pauses(NamedTuple):
@@ -92,6 +99,30 @@ def is_repeated_by_new_name(message: Message, names_added: list[float]) -> bool:
     return is_remoting and is_soon and message.kind != "ordered"
 
 
+def pause_bounds(client: str, period: Period) -> Pauses:
+    """docs/develop/failover.md names the longer pauses that are allowed here."""
+    usual = Pauses(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MAX, PAUSE_SECONDS_MAX)
+    if period.cause is Cause.APPLICATIONS:
+        return usual._replace(consumer=DEPLOYMENT_SECONDS_MAX, ordered=DEPLOYMENT_SECONDS_MAX)
+    if period.cause is Cause.FAULT and client == "go":
+        return usual._replace(consumer=TIMEOUT_SECONDS_MAX, ordered=TIMEOUT_SECONDS_MAX)
+    if period.cause is Cause.FAULT and client in GRPC_CLIENTS:
+        return usual._replace(ordered=TIMEOUT_SECONDS_MAX)
+    if period.event in ("queues", "broker-name") and client not in GRPC_CLIENTS:
+        return usual._replace(consumer=NEW_NAME_SECONDS)
+    return usual
+
+
+def long_pauses(cost: Cost) -> list[str]:
+    roles = ("producer", "consumer", "ordered consumer")
+    return [
+        f"{cost.period.event}: the {role} of {client} paused for {seconds:.1f} s, more than {bound} s"
+        for client, pauses in cost.pauses.items()
+        for role, seconds, bound in zip(roles, pauses, pause_bounds(client, cost.period), strict=True)
+        if seconds > bound
+    ]
+
+
 def missed_targets(costs: list[Cost], names_added: list[float]) -> list[str]:
     missed = []
     for cost in costs:
@@ -109,4 +140,5 @@ def missed_targets(costs: list[Cost], names_added: list[float]) -> list[str]:
                 wrong["repeated"] = repeated
         missed += [f"{event}: {len(found)} {what}, such as {found[0]}" for what, found in wrong.items() if found]
         missed += [f"{event}: no send to {topic} succeeded" for topic in cost.idle_topics]
+        missed += long_pauses(cost)
     return missed + [f"at the end the doctor finds {rule}" for cost in costs[-1:] for rule in cost.period.findings]

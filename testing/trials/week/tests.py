@@ -4,6 +4,8 @@ import unittest
 from dataclasses import replace
 
 from . import tables
+from .applications import CLIENTS
+from .events import EVENTS
 from .history import KINDS, Cause, Message, Period
 from .judge import Cost, Pauses, cost_of, missed_targets
 
@@ -56,7 +58,7 @@ class Judge(unittest.TestCase):
 
     def test_a_planned_step_may_neither_fail_a_send_nor_leave_it_open(self) -> None:
         self.topics["plain"][60].error = "busy"
-        self.topics["plain"][99].ended = None
+        self.topics["plain"][98].ended = None
         self.expect("upgrade: 2 refused, such as orders-go-plain 60 busy")
 
     def test_a_planned_step_repeats_under_one_percent_also_of_older_messages(self) -> None:
@@ -100,11 +102,36 @@ class Judge(unittest.TestCase):
         self.periods[1] = replace(self.periods[1], findings=("blocked-queue",))
         self.expect("at the end the doctor finds blocked-queue")
 
-    def test_pauses_span_failed_sends_and_are_only_reported(self) -> None:
+    def test_pauses_span_failed_sends(self) -> None:
         self.topics["plain"][7].error = self.topics["plain"][8].error = "timeout"
         self.topics["plain"][20].arrived = 53
         self.assertEqual([cost.pauses["go"] for cost in self.costs()], [Pauses(2.25, 33, 0.5), Pauses(0.25, 0.5, 0.5)])
         self.expect()
+
+    def test_a_message_that_arrives_half_a_minute_late_fails_a_planned_step(self) -> None:
+        self.topics["plain"][60].arrived = 90
+        self.expect("upgrade: the consumer of go paused for 30.0 s, more than 15 s")
+
+    def clients_that_may_pause(self, event: str, pauses: Pauses) -> set[str]:
+        cost = replace(self.costs()[0], period=Period(event, EVENTS[event].cause, 0, 50))
+        return {client for client in CLIENTS if not missed_targets([replace(cost, pauses={client: pauses})], [])}
+
+    def test_every_pause_has_a_bound_in_every_event(self) -> None:
+        for event in EVENTS:
+            self.assertEqual(self.clients_that_may_pause(event, Pauses(7, 7, 7)), set(CLIENTS), event)
+            for pauses in [Pauses(30, 2, 2), Pauses(2, 120, 2), Pauses(2, 2, 120)]:
+                self.assertEqual(self.clients_that_may_pause(event, pauses), set(), event)
+
+    def test_a_consumer_may_pause_for_half_a_minute_only_where_the_manual_says_so(self) -> None:
+        for event, plain, ordered in [
+            ("crash", {"go"}, {"go", "java-grpc", "python"}),
+            ("reboot", set(), set()),
+            ("queues", {"go", "java4", "java5"}, set()),
+            ("broker-name", {"go", "java4", "java5"}, set()),
+            ("consumers", set(CLIENTS), set(CLIENTS)),
+        ]:
+            self.assertEqual(self.clients_that_may_pause(event, Pauses(2, 30, 2)), plain, event)
+            self.assertEqual(self.clients_that_may_pause(event, Pauses(2, 2, 30)), ordered, event)
 
     def test_the_table_has_the_median_and_the_worst(self) -> None:
         costs = [replace(self.costs()[0], pauses={"go": Pauses(seconds, 2, 3)}) for seconds in (1, 30, 2)]
