@@ -40,7 +40,7 @@ def upgraded_from_previous(values: str, has_tls: bool) -> Iterator[Traffic]:
     try:
         traffic.start(has_tls)
         release.package("current")
-        with traffic.without_failed_remoting_send():
+        with traffic.without_failed_send():
             follow("Upgrade")
         follow("Test the release")
         yield traffic
@@ -69,7 +69,7 @@ def previous_production() -> None:
     tls_file = r"--set 'broker.config.tls\.config\.file=/etc/rocketmq/tls.properties'"
     with upgraded_from_previous(f"{values} {tls_file}", has_tls=True) as traffic:
         expect_refusal(f"helm upgrade mq {ARCHIVE} -f {release.CHART}/values-production.yaml", "needs the keys tls.crt")
-        with traffic.without_failed_remoting_send():
+        with traffic.without_failed_send():
             follow("Convert the Secrets of 0.6.0")
     follow("Test the release")
 

@@ -58,7 +58,7 @@ def refusals(_: Traffic) -> None:
 def rolling_upgrade(traffic: Traffic) -> None:
     before = release.containers()
     release.package("next")
-    with traffic.without_failed_remoting_send():
+    with traffic.without_failed_send():
         follow("Upgrade")
     expect(not before & release.containers(), "the upgrade has not restarted every pod")
 
@@ -102,29 +102,30 @@ def deleted_pods(_: Traffic) -> None:
 
 
 def groups(traffic: Traffic) -> None:
-    follow("Add a group")
-    wait_for("both clients to use broker-1", lambda: all(flow.stored("-b broker-1") for flow in traffic.flows))
-    traffic.check()
-    expect_refusal(f"{UPGRADE} --set groups=1 --set-json 'addGroups=[]'", "would stop broker-1")
-    drain, remove = blocks("Remove a group")[0].splitlines()
-    run(drain)
-    for flow in traffic.flows:
-        drained = flow.stored("-b broker-1")
-        expect(drained <= flow.consumed, f"the drain has left messages of {flow.topic} unread")
-        flow.deleted |= drained
-    run(remove)
+    with traffic.without_failed_send():
+        follow("Add a group")
+        wait_for("both clients to use broker-1", lambda: all(flow.stored("-b broker-1") for flow in traffic.flows))
+    with traffic.without_failed_send():
+        expect_refusal(f"{UPGRADE} --set groups=1 --set-json 'addGroups=[]'", "would stop broker-1")
+        drain, remove = blocks("Remove a group")[0].split("\n", 1)
+        run(drain)
+        for flow in traffic.flows:
+            drained = flow.stored("-b broker-1")
+            expect(drained <= flow.consumed, f"the drain has left messages of {flow.topic} unread")
+            flow.deleted |= drained
+        run(remove)
     expect("data-mq-trireme-broker-1-0" in objects("pvc"), "the claims of the removed Raft group are gone")
     expect_refusal(f"{UPGRADE} --set groups=2", "removeGroups names broker-1")
 
 
-def grown_disks(_: Traffic) -> None:
+def grown_disks(traffic: Traffic) -> None:
     before = release.containers()
-    follow("Grow the disks")
+    with traffic.without_failed_send():
+        follow("Grow the disks")
     template = objects("statefulsets")["mq-trireme-broker-0"]["spec"]["volumeClaimTemplates"]
     claims = [objects("pvc")[f"data-{replica}"] for replica in REPLICAS] + template
     sizes = {claim["spec"]["resources"]["requests"]["storage"] for claim in claims}
     expect(sizes == {"100Gi"}, f"the claims request {sizes}")
-    release.wait_until_healthy()
     expect(release.containers() == before, "a server has restarted")
 
 
@@ -133,7 +134,7 @@ def certificate(traffic: Traffic) -> None:
     old, before = file.read_text(), release.containers()
     addresses = [f"{host(replica)}:{port}" for replica in REPLICAS for port in (10911, 40911, 5557)]
     addresses += [NAME_SERVER, CONSOLE, f"{GRPC} -verify_hostname {GRPC.partition(':')[0]}"]
-    with traffic.without_failed_remoting_send():
+    with traffic.without_failed_send():
         follow("Renew the certificate")
         new = file.read_text()
         expect(new != old, "initCluster has not renewed the certificate")
@@ -142,7 +143,7 @@ def certificate(traffic: Traffic) -> None:
 
 
 def password(traffic: Traffic) -> None:
-    with traffic.without_failed_remoting_send():
+    with traffic.without_failed_send():
         follow("Change the administrator's password")
     expect("new-admin-password" in run(f"{ADMIN} getUser -b {GROUP} -u admin"), "the brokers have the old password")
     check_console()
@@ -155,7 +156,7 @@ def backup(traffic: Traffic) -> None:
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
     release.create("PersistentVolumeClaim", "mq-backup", claim)
     mount, back_up = blocks("Back up")[0].splitlines()
-    with traffic.without_failed_remoting_send():
+    with traffic.without_failed_send():
         run(mount)
     saved = {flow: flow.acknowledged.copy() for flow in traffic.flows}
     run(back_up)

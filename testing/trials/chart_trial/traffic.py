@@ -135,12 +135,12 @@ class Traffic:
             flow.check_stored()
 
     @contextmanager
-    def without_failed_remoting_send(self) -> Iterator[None]:
-        before = len(self.remoting.errors)
+    def without_failed_send(self) -> Iterator[None]:
+        before = {flow: len(flow.errors) for flow in self.flows}
         yield
         self.check()
-        errors = self.remoting.errors[before:]
-        expect(not errors, "\n".join(["remoting sends have failed:", *errors]))
+        errors = [f"{flow.topic}: {error}" for flow in self.flows for error in flow.errors[before[flow] :]]
+        expect(not errors, "\n".join(["these sends have failed:", *errors]))
 
     def stop(self) -> None:
         for flow in self.flows:
