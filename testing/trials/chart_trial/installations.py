@@ -70,7 +70,7 @@ def previous_production() -> None:
     with upgraded_from_previous(f"{values} {tls_file}", has_tls=True) as traffic:
         expect_refusal(f"helm upgrade mq {ARCHIVE} -f {release.CHART}/values-production.yaml", "needs the keys tls.crt")
         with traffic.without_failed_send():
-            follow("Convert the Secrets of 0.6.0")
+            follow("Convert the Secrets of 0.6.0", (ROOT / "CHANGELOG.md").read_text())
     follow("Test the release")
 
 

@@ -130,14 +130,17 @@ def grown_disks(traffic: Traffic) -> None:
 
 
 def certificate(traffic: Traffic) -> None:
-    file = Path("cluster/a/etc/rocketmq/server.pem")
+    file = Path("cluster/tls.crt")
     old, before = file.read_text(), release.containers()
     addresses = [f"{host(replica)}:{port}" for replica in REPLICAS for port in (10911, 40911, 5557)]
-    addresses += [NAME_SERVER, CONSOLE, f"{GRPC} -verify_hostname {GRPC.partition(':')[0]}"]
+    addresses += [NAME_SERVER, CONSOLE]
+    domains = ["", ".mq", ".mq.svc", ".mq.svc.cluster.local"]
+    addresses += [f"{GRPC} -verify_hostname mq-trireme-grpc{domain}" for domain in domains]
     with traffic.without_failed_send():
+        run(blocks("Production settings")[1])
         follow("Renew the certificate")
         new = file.read_text()
-        expect(new != old, "initCluster has not renewed the certificate")
+        expect(new != old, "the certificate was not renewed")
         wait_for("the new certificate", lambda: all(new in attempt(f"{HANDSHAKE} {at}").stdout for at in addresses))
     expect(release.containers() == before, "a server has restarted")
 
@@ -159,10 +162,10 @@ def backup(traffic: Traffic) -> None:
     with traffic.without_failed_send():
         run(mount)
     saved = {flow: flow.acknowledged.copy() for flow in traffic.flows}
-    run(back_up)
+    directory = re.findall(r"/backup/\w+", run(back_up))[0]
     traffic.check()
     restore, restart = blocks("Restore")
-    run(restore)
+    run(restore.replace("/backup/time", directory))
     run("kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/mq-restore")
     later = {flow: flow.acknowledged - saved[flow] for flow in traffic.flows}
     run(restart)

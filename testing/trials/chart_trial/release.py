@@ -9,7 +9,8 @@ from .shell import ROOT, attempt, expect, run, wait_for
 
 CHART = ROOT / "deploy/helm/trireme"
 PAGE = (ROOT / "docs/kubernetes.md").read_text()
-ARCHIVE = re.findall(r"trireme-chart-\S+\.tgz", PAGE)[0]
+ARCHIVE_PATTERN = r"trireme-chart-\S+\.tgz"
+ARCHIVE = re.findall(ARCHIVE_PATTERN, PAGE)[0]
 # The only values that the trial adds to those of the page.
 ON_ONE_NODE = "--set singleNode=true,image.pullPolicy=Never"
 REPLICAS = [f"mq-trireme-broker-0-{number}" for number in range(3)]
@@ -24,13 +25,14 @@ def blocks(heading: str, page: str = PAGE) -> list[str]:
     section = page.split(f"# {heading}\n")[1].split("\n##")[0]
     section = re.sub(r"<([a-z ]+)>", lambda found: found[1].replace(" ", "-"), section)
     section = section.replace("--set image.registry", f"{ON_ONE_NODE} --set image.registry")
+    section = re.sub(ARCHIVE_PATTERN, ARCHIVE, section)
     found: list[str] = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     expect(found, f"the section {heading!r} has no commands")
     return found
 
 
-def follow(heading: str) -> None:
-    for block in blocks(heading):
+def follow(heading: str, page: str = PAGE) -> None:
+    for block in blocks(heading, page):
         run(block)
 
 
@@ -100,13 +102,13 @@ def prepare(page: str = PAGE) -> None:
     """Replaces the namespace by one that has only the page's Secrets, and admits only restricted pods."""
     remove()
     package("current")
-    run("rm -rf cluster\n" + blocks("Production settings", page)[0])
+    run("rm -rf cluster\n" + "".join(b for b in blocks("Production settings", page) if "helm install" not in b))
     run("kubectl label namespace mq pod-security.kubernetes.io/enforce=restricted")
 
 
 def install() -> None:
     prepare()
-    run(blocks("Production settings")[1])
+    run(blocks("Production settings")[-1])
     wait_until_healthy()
 
 
