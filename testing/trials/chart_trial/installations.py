@@ -14,6 +14,7 @@ from .traffic import Traffic
 INSTALL = f"helm install mq {ARCHIVE} {ON_ONE_NODE} --set image.registry={REGISTRY}"
 RELEASE_0_3_0 = "85c06fc0"
 RELEASE_0_6_0 = "2ea79392"
+RELEASE_0_7_0 = "4e5d3c29"
 
 
 def chart_of(commit: str) -> Path:
@@ -31,9 +32,12 @@ def first_installations() -> None:
 
 
 @contextmanager
-def upgraded_from_previous(values: str, has_tls: bool) -> Iterator[Traffic]:
-    """Installs the previous release, and upgrades it. Its clients run until the block ends."""
-    release.package("previous", chart_of(RELEASE_0_6_0))
+def upgraded_from_previous(chart: str, values: str, has_tls: bool) -> Iterator[Traffic]:
+    """Installs the previous images with this commit's chart. Upgrades the chart, and then the images.
+
+    The clients run until the block ends.
+    """
+    release.package("previous", chart_of(chart))
     run(f"{INSTALL} {values}")
     release.wait_until_healthy()
     traffic = Traffic()
@@ -41,7 +45,9 @@ def upgraded_from_previous(values: str, has_tls: bool) -> Iterator[Traffic]:
         traffic.start(has_tls)
         release.package("current")
         with traffic.without_failed_send():
-            follow("Upgrade")
+            run(f"{UPGRADE} --set image.tag=previous --wait --timeout 15m")
+        with traffic.without_failed_send():
+            run(f"{UPGRADE} --set image.tag= --wait --timeout 15m")
         follow("Test the release")
         yield traffic
     finally:
@@ -52,7 +58,7 @@ def upgraded_from_previous(values: str, has_tls: bool) -> Iterator[Traffic]:
 def previous_release() -> None:
     """Upgrades a release with default values, and then turns on TLS and authentication."""
     release.prepare()
-    with upgraded_from_previous("", has_tls=False) as traffic:
+    with upgraded_from_previous(RELEASE_0_7_0, "", has_tls=False) as traffic:
         expect_refusal(f"{UPGRADE} --set tls.existingSecret=mq-tls", "adds tls.existingSecret")
     follow("Secure an existing release")
     release.wait_until_healthy()
@@ -67,7 +73,7 @@ def previous_production() -> None:
     release.prepare(run(f"git -C {ROOT} show {RELEASE_0_6_0}:docs/kubernetes.md"))
     values = f"-f {chart_of(RELEASE_0_6_0)}/values-production.yaml"
     tls_file = r"--set 'broker.config.tls\.config\.file=/etc/rocketmq/tls.properties'"
-    with upgraded_from_previous(f"{values} {tls_file}", has_tls=True) as traffic:
+    with upgraded_from_previous(RELEASE_0_6_0, f"{values} {tls_file}", has_tls=True) as traffic:
         expect_refusal(f"helm upgrade mq {ARCHIVE} -f {release.CHART}/values-production.yaml", "needs the keys tls.crt")
         with traffic.without_failed_send():
             follow("Convert the Secrets of 0.6.0", (ROOT / "CHANGELOG.md").read_text())

@@ -5,6 +5,7 @@ Each step leaves a release that the next one can use. The caller checks the traf
 
 import json
 import re
+import time
 from pathlib import Path
 
 from . import release
@@ -15,6 +16,7 @@ from .traffic import GRPC, IN_POD, Traffic, application, signal
 GROUP = "mq-trireme-group-0.mq.svc:10911"
 NAME_SERVER = "mq-trireme-namesrv-0.mq-trireme-namesrv.mq.svc:9876"
 CONSOLE = "mq-trireme-console.mq.svc:80"
+RESTART_SECONDS_MAX = 120
 # In TLS 1.3, the client's handshake ends before the server has checked the client's certificate.
 HANDSHAKE = f"{IN_POD} openssl s_client -tls1_2 -CAfile /tmp/ca.pem -verify_return_error -connect"
 
@@ -71,6 +73,18 @@ def killed_leader(_: Traffic) -> None:
     before = release.containers()
     signal(release.leader(), "KILL")
     wait_for("the restart of the leader's container", lambda: release.containers() != before)
+
+
+def frozen_leader(_: Traffic) -> None:
+    before = release.containers()
+    signal(release.leader(), "STOP")
+    frozen_at = time.monotonic()
+    wait_for("the restart of the frozen leader's container", lambda: release.containers() != before)
+    seconds = time.monotonic() - frozen_at
+    print(f"  the frozen leader was restarted after {seconds:.0f} s", flush=True)
+    expect(seconds < RESTART_SECONDS_MAX, f"the restart took longer than {RESTART_SECONDS_MAX} s")
+    release.wait_until_healthy()
+    expect(len(before - release.containers()) == 1, "another server has restarted too")
 
 
 def frozen_replica(_: Traffic) -> None:
@@ -182,6 +196,7 @@ STEPS = {
     "rolling-upgrade": rolling_upgrade,
     "deleted-leader": deleted_leader,
     "killed-leader": killed_leader,
+    "frozen-leader": frozen_leader,
     "frozen-replica": frozen_replica,
     "lost-volume": lost_volume,
     "deleted-pods": deleted_pods,

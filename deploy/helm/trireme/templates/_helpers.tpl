@@ -54,7 +54,7 @@ the same name. */ -}}
 - name: POD_INDEX
   valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
 {{- with include "trireme.probeTls" . | trim }}
-# mqadmin finds the client certificate for the readiness probe here.
+# mqadmin finds its client certificate here.
 - name: JAVA_OPT
   value: {{ quote . }}
 {{- end }}
@@ -171,9 +171,17 @@ readOnlyRootFilesystem: true
 capabilities: { drop: [ALL] }
 {{- end }}
 
-{{- /* The probe of a broker's process. The kubelet's gRPC probe speaks no TLS, so it is used only if the chart can see that port 8081
-accepts plain text. */ -}}
-{{- define "trireme.brokerProbe" -}}
+{{- /* Not empty if the brokers' image has the HTTP health check, which came with 0.8.0. A tag that is no version may be an older image. */ -}}
+{{- define "trireme.hasHttpProbes" -}}
+{{- $tag := .Values.image.tag | default "" | toString }}
+{{- $isNew := or (not $tag) (regexFind `^v?[0-9]\.(0|[1-9][0-9]*)` $tag | default "0.0" | semverCompare ">=0.8") }}
+{{- $probes := .Values.broker.probes | default "auto" }}
+{{- if or (eq $probes "http") (and (eq $probes "auto") $isNew) }}true{{ end }}
+{{- end }}
+
+{{- /* The liveness probe for older images. The kubelet's gRPC probe speaks no TLS, so it is used only if the chart can see that
+port 8081 accepts plain text. */ -}}
+{{- define "trireme.legacyLiveness" -}}
 {{- $config := .Values.broker.config | default dict }}
 {{- if (.Values.tls).existingSecret }}{{ $config = merge (include "trireme.tlsSettings" . | fromYaml) $config }}{{ end }}
 {{- $isPlain := ne (get $config "tls.server.mode" | toString | lower) "enforcing" }}

@@ -1,4 +1,12 @@
 {{- $metricsPort := include "trireme.metricsPort" (dict "root" . "component" "broker") }}
+{{- /* The fast port has its own connection limit, so a flood of clients restarts no broker. */}}
+{{- $liveness := "httpGet: { path: /livez, port: 10909 }" }}
+{{- /* Kubernetes takes a stopping pod out of the Services by itself, so the broker need not wait for a failed probe. */}}
+{{- $readiness := `httpGet: { path: "/readyz?drain=0", port: remoting }` }}
+{{- if not (include "trireme.hasHttpProbes" .) }}
+{{- $liveness = include "trireme.legacyLiveness" . }}
+{{- $readiness = `exec: { command: [/bin/mqadmin, ready, -a, "127.0.0.1:10911"] }` }}
+{{- end }}
 {{- $backupClaim := (.Values.backup).existingClaim }}
 {{- range .Values.broker.extraVolumeMounts }}
 {{- if and $backupClaim (eq (clean .mountPath) "/backup") }}
@@ -128,23 +136,25 @@ spec:
             {{- with $metricsPort }}
             - { name: metrics, containerPort: {{ . }} }
             {{- end }}
-          # Reading a large store again after a crash takes a while, and gRPC is served only afterwards: six hours are allowed.
+          # The legacy probe may pass only after the broker has read its store: six hours are allowed.
           startupProbe:
-            {{ include "trireme.brokerProbe" . }}
+            {{ $liveness }}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 4320
           readinessProbe:
             # A replica is ready when it votes and has caught up: the next one may be restarted then. Until three probes have failed,
             # the Services send new connections to a replica that hangs.
-            exec: { command: [/bin/mqadmin, ready, -a, "127.0.0.1:10911"] }
+            {{ $readiness }}
             periodSeconds: 2
             timeoutSeconds: 2
           livenessProbe:
-            {{ include "trireme.brokerProbe" . }}
+            {{ $liveness }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A frozen broker ignores SIGTERM, and would otherwise get the pod's whole grace period.
+            terminationGracePeriodSeconds: 10
           resources: {{ include "trireme.resources" (dict "root" . "values" .Values.broker) | nindent 12 }}
           securityContext: {{ include "trireme.replaced" (dict "defaults" (include "trireme.containerSecurity" .) "given" .Values.broker.securityContext) | nindent 12 }}
           volumeMounts: {{ include "trireme.brokerMounts" . | nindent 12 }}
