@@ -94,9 +94,17 @@ impl SendRequests {
     }
 }
 
+/// Why a send continues in a task, and not on the network thread.
+enum Deferred {
+    /// The broker has to create this topic first.
+    NeedsTopic(TopicConfig),
+    /// The send may repeat an earlier one, and has to wait for that one's outcome.
+    MayRepeat,
+}
+
 /// SEND_MESSAGE, SEND_MESSAGE_V2, SEND_BATCH_MESSAGE.
 pub(super) fn send(sends: &Arc<SendRequests>, request: Request, mut reply: Reply) {
-    let needed = {
+    let deferred = {
         let header = match SendMessageView::of(&request.command.ext_fields) {
             Ok(header) => header,
             Err(error) => return reply.answer_to(&request, Err(error.into())),
@@ -131,15 +139,15 @@ pub(super) fn send(sends: &Arc<SendRequests>, request: Request, mut reply: Reply
                     let response = Response::new(&message, Some(&prepared), reply);
                     return put(&sends.sender, prepared, sending, response);
                 }
-                None => None,
+                None => Deferred::MayRepeat,
             },
             Err(NotSent::Refused(error)) => return reply.answer_to(&request, Err(error)),
-            Err(NotSent::Needs(topic)) => Some(topic),
+            Err(NotSent::Needs(topic)) => Deferred::NeedsTopic(topic),
         }
     };
     reply.keep_names(&request);
     let there = Arc::clone(sends);
-    sends.tasks.spawn(of_process(async move { send_later(&there, request, reply, needed).await }));
+    sends.tasks.spawn(of_process(async move { send_later(&there, request, reply, deferred).await }));
 }
 
 /// What a send costs, if a limit applies to it. None does to a message that a consumer returns, or to a reply that was delivered.
@@ -165,15 +173,15 @@ fn usage(limits: &SendLimits, request: &Request, message: &IncomingMessage<'_>) 
 }
 
 /// Serves a send that needs a new topic, or that may repeat an earlier one.
-async fn send_later(sends: &Arc<SendRequests>, request: Request, reply: Reply, needed: Option<TopicConfig>) {
+async fn send_later(sends: &Arc<SendRequests>, request: Request, reply: Reply, deferred: Deferred) {
     let header = match SendMessageView::of(&request.command.ext_fields) {
         Ok(header) => header,
         Err(error) => return reply.answer(Err(error.into())),
     };
     let message = incoming(sends, &request, &header);
-    let prepared = match needed {
-        Some(topic) => sends.prepare_for_new(topic, &message).await,
-        None => sends.prepare_again(&message, header.topic),
+    let prepared = match deferred {
+        Deferred::NeedsTopic(topic) => sends.prepare_for_new(topic, &message).await,
+        Deferred::MayRepeat => sends.prepare_again(&message, header.topic),
     };
     let (sender, is_oneway) = (&sends.sender, reply.is_oneway());
     let response = Response::new(&message, prepared.as_ref().ok(), reply);
