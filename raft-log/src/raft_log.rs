@@ -185,7 +185,7 @@ impl RaftLog {
     /// member that does not answer joins later.
     ///
     /// A node with a classic store's records begins alone, when all members answer, and serves. The others copy its log, and get
-    /// their votes when they have it. Call this again while [`RaftLog::lacks`] says that a member was not added.
+    /// their votes when they have it. Call this again while [`RaftLog::has_founders_to_add`] says that a member was not added.
     pub fn initialize(
         &self,
         members: BTreeMap<u64, String>,
@@ -193,7 +193,7 @@ impl RaftLog {
     ) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             let is_formed = self.replica.is_formed();
-            if is_formed && !self.lacks(members.keys().copied()) {
+            if is_formed && !self.has_founders_to_add(members.keys().copied()) {
                 return Err(GroupError::AlreadyFormed);
             }
             let begins_alone = is_formed || self.replica.log.begins_with_classic_store();
@@ -240,7 +240,7 @@ impl RaftLog {
     }
 
     /// Whether this node formed its group alone, and has not added any of these members since.
-    pub fn lacks(&self, members: impl IntoIterator<Item = u64>) -> bool {
+    pub fn has_founders_to_add(&self, members: impl IntoIterator<Item = u64>) -> bool {
         let is_alone = self.replica.members.read().keys().eq([&self.replica.node]);
         let is_first = || {
             let newest = self.replica.log.members_at(u64::MAX).ok().flatten();
@@ -265,7 +265,7 @@ impl RaftLog {
     }
 
     /// Notes that the owner is about to stop: from now on no leader hands over to this node.
-    pub fn leave(&self) {
+    pub fn set_stopping(&self) {
         self.replica.is_leaving.store(true, Ordering::Relaxed);
     }
 
@@ -335,7 +335,7 @@ impl RaftLog {
 
     /// Lets this node vote although it lacks entries and there is no leader to catch up with. An operator decides so, when losing
     /// what the other members may lack is better than waiting for them.
-    pub async fn trust(&self) -> Result<(), GroupError> {
+    pub async fn force_vote_eligibility(&self) -> Result<(), GroupError> {
         self.replica.eligibility.overrule(self.replica.log.last()).map_err(LogError::from)?;
         self.replica.changed.notify_one();
         Ok(())

@@ -431,7 +431,7 @@ async fn a_full_leader_that_stops_does_not_get_the_leadership_back() {
     let term = status(&trio, 1).await.term;
     // A planned stop begins with these steps, and then waits for the producers.
     let log = trio.running(2).broker.parts().raft_log().expect("a replica");
-    log.leave();
+    log.set_stopping();
     log.transfer_leader(1, CHECKS).await.expect("the incomplete replica is elected");
     sleep(CHECKS).await;
     assert_eq!(status(&trio, 1).await.term, term + 1);

@@ -122,7 +122,7 @@ async fn a_member_cannot_raise_the_term_so_far_that_there_is_none_left() {
     let test = TestReplica::new(2);
     test.make(others(), 10);
     let (log, address) = test.start(FlushMode::Sync).await.unwrap();
-    log.trust().await.unwrap();
+    log.force_vote_eligibility().await.unwrap();
     for term in [u64::MAX, 1 << 40] {
         let (frame, _) = call(&address, Channel::Control)
             .await

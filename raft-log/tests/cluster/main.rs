@@ -462,7 +462,7 @@ async fn replicas_that_lost_power_elect_no_leader_without_the_third_until_an_ope
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     for node in 1..=2 {
-        group.replica(node).log().trust().await.unwrap();
+        group.replica(node).log().force_vote_eligibility().await.unwrap();
     }
     group.write_many(50, 20, 100).await;
     group.converge().await;

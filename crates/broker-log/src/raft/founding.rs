@@ -28,7 +28,7 @@ impl RaftReplica {
         let mut status = self.log.status();
         let mut logged = String::new();
         loop {
-            let lacks_members = self.log.lacks(numbers.iter().copied());
+            let lacks_members = self.log.has_founders_to_add(numbers.iter().copied());
             if !status.borrow_and_update().peers.is_empty() && !lacks_members {
                 return;
             }

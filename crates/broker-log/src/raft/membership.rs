@@ -237,7 +237,7 @@ impl RaftReplica {
         tracing::warn!(
             "trusted by an operator: this replica votes, although it may lack acknowledged entries"
         );
-        Ok(self.log.trust().await?)
+        Ok(self.log.force_vote_eligibility().await?)
     }
 
     /// Announces the address to which a replica sends its clients. A replica does so itself once it has a leader.

@@ -158,7 +158,7 @@ impl RaftReplica {
     pub async fn hand_over(&self) -> bool {
         // Without this, a leader that prefers this replica would transfer the leadership back while clients still look for the new
         // leader.
-        self.log.leave();
+        self.log.set_stopping();
         self.transfer_leadership(None, TRANSFER_WITHIN).await.is_ok()
     }
 }

@@ -40,7 +40,9 @@ async fn form(simulation: &Simulation) {
         tries += 1;
         let members = NODES.map(|node| (node, address(node))).collect();
         let formed = simulation.logs[&1].initialize(members, Bootstrap::Everybody).await;
-        if matches!(formed, Ok(()) | Err(GroupError::AlreadyFormed)) && !simulation.logs[&1].lacks(NODES) {
+        if matches!(formed, Ok(()) | Err(GroupError::AlreadyFormed))
+            && !simulation.logs[&1].has_founders_to_add(NODES)
+        {
             return;
         }
         assert!(tries < 200, "{formed:?}: {:?}", simulation.logs[&1].status().borrow());

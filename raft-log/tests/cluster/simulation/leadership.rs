@@ -43,7 +43,7 @@ async fn a_leader_learns_which_voters_could_lead() {
     group.logs[&full].set_room(false);
     assert!(!group.logs[&full].has_room());
     assert_eq!(group.logs[&leader].able_to_lead().await.unwrap(), [roomy]);
-    group.logs[&roomy].leave();
+    group.logs[&roomy].set_stopping();
     assert!(group.logs[&leader].able_to_lead().await.unwrap().is_empty(), "it is about to stop");
     group.logs[&full].set_room(true);
     assert_eq!(group.logs[&leader].able_to_lead().await.unwrap(), [full]);
