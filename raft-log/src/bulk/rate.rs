@@ -35,6 +35,14 @@ const RECENT_SAMPLES: usize = 8;
 const REMEASURE_AFTER: Duration = Duration::from_secs(30);
 /// Commits are slow when they take half as long again as usual, and at least this much longer.
 const SLOW_MIN: Duration = Duration::from_millis(2);
+/// Each sample keeps this share of the peak of the reads.
+const READ_PEAK_DECAY: f64 = 0.9;
+/// The rate of the writes is a moving average over about so many samples.
+const WRITE_RATE_SAMPLES: f64 = 4.0;
+/// A sample counts as calm while the rate is below this share of the capacity.
+const CALM_SHARE: f64 = 0.9;
+/// Divides the exponent of the curve of `Probe`, which therefore begins at 0.8 of the capacity.
+const PROBE_DAMPING: f64 = 3.0;
 
 /// Sends that were committed together.
 #[derive(Debug, Clone, Copy)]
@@ -130,8 +138,8 @@ impl BulkRate {
     fn note_sample(&mut self, now: Instant, sample: &Sample) {
         let seconds = (now - sample.began).as_secs_f64();
         self.last_sample = Some(now);
-        self.read_peak = (self.read_peak * 0.9).max(sample.read_bytes as f64 / seconds);
-        self.write_rate += (sample.written_bytes as f64 / seconds - self.write_rate) / 4.0;
+        self.read_peak = (self.read_peak * READ_PEAK_DECAY).max(sample.read_bytes as f64 / seconds);
+        self.write_rate += (sample.written_bytes as f64 / seconds - self.write_rate) / WRITE_RATE_SAMPLES;
         let latency = sample.latency_min;
         let Some(phase) = self.phase.filter(|_| is_recent(self.last_read, now)) else {
             self.time_with_reads = Duration::ZERO;
@@ -152,7 +160,7 @@ impl BulkRate {
                 self.phase = Some(Phase::Drain { capacity: rate.min(self.read_peak), since: now })
             }
             // The usual latency may have risen too little to outlast a `Drain`.
-            Phase::Probe { capacity, .. } if rate < capacity * 0.9 => self.note_calm(latency),
+            Phase::Probe { capacity, .. } if rate < capacity * CALM_SHARE => self.note_calm(latency),
             Phase::Start { .. } | Phase::Probe { .. } => {}
         }
     }
@@ -176,9 +184,9 @@ impl BulkRate {
         match phase {
             Phase::Start { since } => (lowest + RATE_START) * age(since).div_duration_f64(SAMPLE_MIN).exp2(),
             Phase::Drain { .. } => lowest,
-            // As in TCP's CUBIC. It begins at 0.8 of the capacity.
+            // As in TCP's CUBIC.
             Phase::Probe { capacity, since } => {
-                let factor = ((age(since).div_duration_f64(RETURN) - 1.0).powi(3) / 3.0).exp2();
+                let factor = ((age(since).div_duration_f64(RETURN) - 1.0).powi(3) / PROBE_DAMPING).exp2();
                 (capacity.max(lowest) * factor).max(lowest)
             }
         }
