@@ -62,6 +62,15 @@ struct Loaded {
     at: Instant,
 }
 
+/// Why blocks are downloaded.
+#[derive(Debug, Clone, Copy)]
+enum Purpose {
+    /// A read waits for the block.
+    Read,
+    /// A read will probably need the blocks soon.
+    Prefetch,
+}
+
 impl Cache {
     pub(crate) fn new(objects: Arc<Objects>, threads: Threads, budget: u64, runtime: Runtime) -> Self {
         Self { objects, threads, budget, runtime, slots: Mutex::default() }
@@ -78,12 +87,14 @@ impl Cache {
             return Ok(block);
         }
         let mut slots = self.slots.lock();
-        slots.find(id, now).unwrap_or_else(|| match self.start(&mut slots, object, vec![handle], 1) {
-            Some(download) => Err(StoreError::Downloading(download)),
-            None => Err(StoreError::Remote {
-                reason: "too many downloads are in progress; try again, or raise tieredStoreCacheBytes"
-                    .to_owned(),
-            }),
+        slots.find(id, now).unwrap_or_else(|| {
+            match self.start(&mut slots, object, vec![handle], Purpose::Read) {
+                Some(download) => Err(StoreError::Downloading(download)),
+                None => Err(StoreError::Remote {
+                    reason: "too many downloads are in progress; try again, or raise tieredStoreCacheBytes"
+                        .to_owned(),
+                }),
+            }
         })
     }
 
@@ -92,7 +103,7 @@ impl Cache {
         let mut slots = self.slots.lock();
         let lacking = handles.into_iter().filter(|handle| !slots.has((object.id, handle.at)));
         for handles in adjacent(lacking, REQUEST_BYTES) {
-            self.start(&mut slots, object, handles, 2);
+            self.start(&mut slots, object, handles, Purpose::Prefetch);
         }
     }
 
@@ -115,19 +126,24 @@ impl Cache {
         failure.filter(|(at, _)| self.runtime.now() < *at + REPORTED_FOR).map(|(_, reason)| reason)
     }
 
-    /// Starts one request, unless the downloads would exceed a `part` of the limits.
+    /// Starts one request, unless the downloads would exceed the limits for this purpose.
     fn start(
         self: &Arc<Self>,
         slots: &mut Slots,
         object: &Object,
         handles: Vec<Handle>,
-        part: usize,
+        purpose: Purpose,
     ) -> Option<Download> {
         // A download holds the stored bytes too.
         let bytes: u64 = handles.iter().map(|handle| memory_of(handle) + u64::from(handle.bytes)).sum();
-        let is_over =
-            slots.loading_bytes + bytes > self.budget / part as u64 || slots.requests >= REQUESTS_MAX / part;
-        if is_over && (slots.requests > 0 || part > 1) {
+        let fits = |bytes_max, requests_max| {
+            slots.loading_bytes + bytes <= bytes_max && slots.requests < requests_max
+        };
+        let may_start = match purpose {
+            Purpose::Read => slots.requests == 0 || fits(self.budget, REQUESTS_MAX),
+            Purpose::Prefetch => fits(self.budget / 2, REQUESTS_MAX / 2),
+        };
+        if !may_start {
             return None;
         }
         let (end, ended) = oneshot::channel::<()>();
