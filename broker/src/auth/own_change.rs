@@ -15,7 +15,8 @@ use super::requests::{acl_deletion, named_user, user_in};
 use super::users::{UserChange, UserTable};
 use crate::request::Request;
 
-/// If the request asks for the last change of its own signer again: the user whose signature it must bear.
+/// Returns the user against which to check the signature, if the request repeats the last change of its signer's own account or
+/// policy. After a change of the account, that is the user as it was before.
 pub(super) fn signer_of_repeat(
     users: &UserTable,
     policies: &PolicyTable,

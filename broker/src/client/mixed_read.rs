@@ -39,7 +39,7 @@ pub(super) struct Filter {
 /// What a read did with the messages that are for other members.
 #[derive(Debug, Default)]
 pub(super) struct ForOthers {
-    /// The record before which it ended.
+    /// The record at which the read stopped, because another member wants it.
     pub(super) stopped_at: Option<Bytes>,
     pub(super) skipped: Option<Skipped>,
 }

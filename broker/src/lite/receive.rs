@@ -273,7 +273,8 @@ impl LiteService {
         Ok(Received::Nothing)
     }
 
-    /// Claims the next sessions with messages. Also returns the signal of the client's ready queue, and a wait for it from now on.
+    /// Claims the next lite topics that have messages for the client. Also returns the signal that announces further ones, and a
+    /// future that completes at its next notification, so that the caller misses none.
     fn look(
         &self,
         receive: &Receive,

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::log::LogError;
 
-/// The most late recalls that are remembered until they are answered.
+/// A recall is late if its message is already being delivered. The broker remembers at most so many until it responds to them.
 const LATE_MAX: usize = 10_000;
 /// How often the rates are computed.
 const RATES_PERIOD: Duration = Duration::from_secs(10);

@@ -51,8 +51,9 @@ pub(super) enum Step {
 }
 
 impl Refresh {
-    /// Begins to copy the messages before a position of the log, and those that only the timer store has. A move ends with a note
-    /// even if there are none: other replicas may not know yet that nothing waits there.
+    /// Begins to copy the waiting messages that lie before the log position `before`, and those that only the timer store has.
+    /// Unless `before` is 0, the copying appends its closing note even if it finds no message, because other replicas may not know
+    /// yet that nothing waits there.
     pub(super) fn begin(reader: &QueueReader, store: &MessageStore, before: u64) -> Option<Self> {
         let (complete_from, is_complete) = (reader.timers.range().complete_from, reader.is_log_complete());
         if before == 0 && (is_complete || reader.timers.waiting() == 0) {

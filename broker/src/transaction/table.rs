@@ -397,10 +397,10 @@ fn malformed(error: std::io::Error) -> StateError {
     StateError::Malformed { table: TABLE.number(), reason: error.to_string() }
 }
 
-/// What the log knows of an outcome.
+/// Whether the log has stored a transaction's commit or rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The log has it.
+    /// The log has stored the commit or rollback.
     Kept,
     /// The log does not have it, and never will.
     Refused,

@@ -252,7 +252,7 @@ pub struct Bound {
     pub known: Vec<&'static str>,
 }
 
-/// One pass of a properties text over all the structs that it feeds.
+/// Sets the fields of several configuration structs from one properties file, and collects the keys that are wrong or unused.
 #[derive(Debug)]
 pub struct Binding<'a> {
     properties: &'a Properties,

@@ -59,7 +59,7 @@ pub fn at_end(work: &AtEnd) -> bool {
 /// Called after the requests of each connection: ends a tick that has become long.
 pub fn after_connection() {
     let is_long = TICK.with_borrow_mut(|tick| {
-        // Connections without requests count as well: the work must not wait for many of them.
+        // Once work is deferred, every connection counts, also one that adds no work. That bounds how long the work waits.
         tick.connections += usize::from(!tick.at_end.is_empty());
         tick.connections >= CONNECTIONS_MAX || tick.requested >= REQUESTED_MAX
     });

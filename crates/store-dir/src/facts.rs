@@ -91,13 +91,13 @@ pub(crate) enum RestoringLog {
     Other,
 }
 
-/// A name in one of the two directories.
+/// A file, link or directory in the store's root or in the directory of its commit log.
 #[derive(Debug, Clone)]
 pub struct Entry {
     /// Its path.
     pub path: PathBuf,
     pub(crate) name: String,
-    /// A link is none.
+    /// False for a link to a directory.
     pub(crate) is_directory: bool,
 }
 

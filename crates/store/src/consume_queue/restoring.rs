@@ -116,7 +116,8 @@ impl ConsumeQueue {
         }
     }
 
-    /// Takes the files of a queue that was built from the log, up to the first unit that is only in memory.
+    /// Replaces this queue's files with those of `built`, which was rebuilt from the commit log. `built` ends at the first unit that
+    /// this queue has only in memory.
     pub(crate) fn replace_files(&self, built: &Self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         if self.is_deleted() {

@@ -31,7 +31,7 @@ pub(in crate::raft) struct Report {
     pub(super) room_until: Option<u64>,
     /// Whether it leads. Followers of releases 0.4.0 and 0.5.0 then expire no more than it does.
     pub(super) leads: bool,
-    /// Whether its hour or the usage of its disk calls for the deletion of expired segments.
+    /// Whether the replica wants to delete expired segments now, because of `deleteWhen` or the usage of its disk.
     pub(super) is_due: bool,
     /// Whether its disk is so full that a single broker would delete early, or refuse messages.
     pub(super) is_short: bool,

@@ -334,7 +334,7 @@ fn claimants(exam: &mut Exam<'_>, broker: &Broker) {
     }
 }
 
-/// The most common mistake of a first installation.
+/// Reports a broker that advertises a loopback address to other machines.
 fn loopback(exam: &mut Exam<'_>, broker: &Broker) {
     let is_local = |address: &str| {
         let host = host(address).trim_matches(['[', ']']);
