@@ -90,6 +90,7 @@ pub(crate) const SUBJECTS: &[(&str, &[&Command])] = &[
         "Raft groups",
         &[
             &init_cluster::COMMAND,
+            &init_cluster::stage::COMMAND,
             &raft_status::COMMAND,
             &one_request::TRANSFER_LEADER,
             &wait_for_replica::COMMAND,

@@ -52,6 +52,8 @@ pub(crate) struct Opt {
     pub need: Need,
     /// Whether it names a cluster, and stands for the only one when it is needed and left out.
     pub is_only_cluster: bool,
+    /// Whether a word without an option is its value, although it is not required.
+    pub takes_bare_word: bool,
     /// One line for the help.
     pub about: &'static str,
 }
@@ -66,6 +68,7 @@ impl Opt {
             kind: Kind::Text,
             need: Need::Optional,
             is_only_cluster: false,
+            takes_bare_word: false,
             about,
         }
     }
@@ -191,7 +194,9 @@ impl Given {
             given.values.insert(option.key(), value.trim().to_owned());
         }
         if let Some(word) = bare {
-            let required = Vec::from_iter(options.iter().filter(|option| option.need == Need::Required));
+            let required = Vec::from_iter(
+                options.iter().filter(|option| option.need == Need::Required || option.takes_bare_word),
+            );
             match required[..] {
                 [only] if !given.has(only.key()) && word != "-" && word != "--" => {
                     given = given.with(only.key(), word.trim())

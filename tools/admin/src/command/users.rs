@@ -23,7 +23,7 @@ pub(crate) const CREATE: Command = Command {
         BROKER,
         CLUSTER.or_only_cluster(),
         NAME,
-        Opt::value("p", "password", "password").required(),
+        Opt::value("p", "password", "password, or - to read it from standard input").required(),
         KIND,
     ],
     run: |call| Box::pin(change(call, RequestCode::AuthCreateUser, "create")),
@@ -36,7 +36,7 @@ pub(crate) const UPDATE: Command = Command {
         BROKER,
         CLUSTER.or_only_cluster(),
         NAME,
-        Opt::value("p", "password", "new password"),
+        Opt::value("p", "password", "new password, or - to read it from standard input"),
         KIND,
         Opt::value("s", "userStatus", "enable or disable"),
     ],
@@ -83,7 +83,7 @@ async fn change(call: Call<'_>, code: RequestCode, word: &str) -> anyhow::Result
     let text = |key| call.given.value(key).map(str::to_owned);
     let user = UserInfo {
         username: call.given.need("u").to_owned(),
-        password: text("p").map(Secret::new),
+        password: text("p").map(password).transpose()?.map(Secret::new),
         user_type: text("t"),
         user_status: text("s"),
     };
@@ -105,6 +105,19 @@ async fn change(call: Call<'_>, code: RequestCode, word: &str) -> anyhow::Result
 pub(crate) fn request(code: RequestCode, user: &UserInfo) -> RemotingCommand {
     let header = UserRequestHeader { username: Some((&*user.username).into()) };
     RemotingCommand::request_with(code, &header).with_body(user.to_json())
+}
+
+/// Other users of a machine can see a command line, but not standard input.
+fn password(typed: String) -> anyhow::Result<String> {
+    if typed != "-" {
+        return Ok(typed);
+    }
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    if line.trim().is_empty() {
+        bail!("-p - found no password: write it to the first line of standard input");
+    }
+    Ok(line.trim().to_owned())
 }
 
 async fn show(call: Call<'_>) -> anyhow::Result<()> {

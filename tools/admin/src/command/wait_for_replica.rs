@@ -1,10 +1,13 @@
 //! `waitForReplica`: ends when a replica has caught up, so that the next machine may be restarted. Trireme's own.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail, ensure};
+use daemon::Properties;
 use protocol::body::RaftStatusBody;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use remoting::RemotingError;
 use tokio::time::{Instant, sleep};
 
 use crate::call::{Call, Command};
@@ -22,33 +25,116 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(600);
 /// The same for one that does. The Helm chart allows a start as long.
 const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
+/// Sets `MQBROKER_OPTIONS` for the broker's systemd unit.
+const OPTIONS_FILE: &str = "/etc/default/mqbroker";
 
 pub(crate) const COMMAND: Command = Command {
     name: "waitForReplica",
     about: "Wait until a replica votes and has caught up with its leader.",
     options: &[
-        Opt::process("b", "brokerAddr", "address of the replica").required(),
+        Opt {
+            takes_bare_word: true,
+            ..Opt::process("b", "brokerAddr", "address of the replica [default: all of this machine]")
+        },
+        Opt::flag("", "others", "wait until the other voters are a majority without it"),
         Opt::value("t", "timeout", "timeout in seconds [default: 600 without progress, 6 hours in all]"),
     ],
     run: |call| Box::pin(run(call)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let address = call.given.need("b");
+async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
+    let addresses = match call.given.value("b") {
+        Some(address) => vec![address.to_owned()],
+        None => local_replicas().context("cannot find the replicas of this machine, so name one with -b")?,
+    };
     let timeout = call.given.number("t")?.map(Duration::from_secs);
+    for address in &addresses {
+        if call.given.has("others") {
+            wait_for_others(&mut call, address, timeout.unwrap_or(STALL_MAX)).await?;
+        } else {
+            wait(&mut call, address, timeout).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The address of each replica that `MQBROKER_OPTIONS` starts. The variable overrides the file of the systemd unit.
+fn local_replicas() -> anyhow::Result<Vec<String>> {
+    let read = |path: &str| -> anyhow::Result<Properties> {
+        Ok(Properties::parse_bytes(&std::fs::read(path).with_context(|| format!("cannot read {path}"))?)?)
+    };
+    let mut options = std::env::var("MQBROKER_OPTIONS").ok();
+    if options.is_none() && std::path::Path::new(OPTIONS_FILE).exists() {
+        options = read(OPTIONS_FILE)?.remove("MQBROKER_OPTIONS");
+    }
+    let options = options.as_deref().unwrap_or("-c /etc/trireme/broker.conf").replace(['"', '\'', '='], " ");
+    let words = Vec::from_iter(options.split_whitespace());
+    let mut addresses = Vec::new();
+    for pair in words.windows(2).filter(|pair| matches!(pair[0], "-c" | "--configFile")) {
+        let mut settings = read(pair[1])?;
+        words.windows(3).filter(|set| set[0] == "--set").for_each(|set| settings.insert(set[1], set[2]));
+        let value = |key: &str| settings.get(key).map(str::trim).filter(|value| !value.is_empty());
+        let host = match value("bindAddress") {
+            None | Some("0.0.0.0" | "::") => "127.0.0.1".to_owned(),
+            Some(ip) if ip.contains(':') => format!("[{ip}]"),
+            Some(ip) => ip.to_owned(),
+        };
+        if value("dLegerPeers").is_some() {
+            addresses.push(format!("{host}:{}", value("listenPort").unwrap_or("10911")));
+        }
+    }
+    ensure!(!addresses.is_empty(), "no file in MQBROKER_OPTIONS has dLegerPeers");
+    Ok(addresses)
+}
+
+async fn wait_for_others(call: &mut Call<'_>, address: &str, timeout: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + timeout;
+    while let Some(reason) = why_needed(call, address).await? {
+        ensure!(Instant::now() < deadline, "do not stop {address}: {reason}. See mqadmin raftStatus");
+        sleep(INTERVAL).await;
+    }
+    writeln!(call.out, "{address} can be stopped.")?;
+    Ok(())
+}
+
+/// Why the replica's group could lose its majority with it. Only a voter that says that it is ready counts.
+async fn why_needed(call: &Call<'_>, address: &str) -> Result<Option<String>, AdminError> {
+    let replica = match status(call, address).await {
+        Ok(replica) => replica,
+        // A replica that does not run is part of no majority.
+        Err(AdminError::Remoting(RemotingError::Connect { source, .. }))
+            if source.kind() == ErrorKind::ConnectionRefused =>
+        {
+            return Ok(None);
+        }
+        Err(error) if is_transient(&error) => return Ok(Some(error.to_string())),
+        Err(error) => return Err(error),
+    };
+    let voters = Vec::from_iter(replica.peers.iter().filter(|peer| peer.is_voter));
+    let mut ready = 0;
+    for peer in voters.iter().filter(|peer| peer.node != replica.node && !peer.broker_address.is_empty()) {
+        let response =
+            call.session.ask(&peer.broker_address, RemotingCommand::request(RequestCode::Ready)).await;
+        ready += usize::from(response.is_ok());
+    }
+    let reason = format!("without it, {} has only {ready} of {} voters ready", replica.group, voters.len());
+    Ok((!voters.is_empty() && ready * 2 <= voters.len()).then_some(reason))
+}
+
+async fn wait(call: &mut Call<'_>, address: &str, timeout: Option<Duration>) -> anyhow::Result<()> {
     let mut deadline = Deadline::new(timeout, Instant::now());
     let (mut wanted, mut report_at) = (None, Instant::now() + SILENCE_MAX);
     // The replica may have become ready just before the first request.
     let (mut was_refused, mut behind_at) = (false, call.session.is_signed().then(Instant::now));
     loop {
-        if call.session.is_signed() && is_behind(&call, address).await {
+        if call.session.is_signed() && is_behind(call, address).await {
             behind_at = Some(Instant::now());
         }
         let may_lack_user = behind_at.is_some_and(|at: Instant| at.elapsed() < APPLIED_WITHIN);
         // A replica that starts does not answer yet, and one whose leader died has none for a moment.
-        let replica = status(&call, address).await;
+        let replica = status(call, address).await;
         deadline.note(&replica, Instant::now());
-        let reason = match async { progress(&call, &replica?).await }.await {
+        let reason = match async { progress(call, &replica?).await }.await {
             Ok(Some(progress)) => match *wanted.get_or_insert(progress.leader) - progress.replica {
                 ..=0 => break,
                 missing => format!("it lacks {missing} log entries"),

@@ -23,6 +23,7 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::directory::{Directory, File};
@@ -30,6 +31,9 @@ use super::plan::{Plan, joined};
 use super::secrets::{random_bytes, random_hex};
 use crate::warn;
 
+pub(super) const AUTHORITY: &str = "etc/rocketmq/ca.pem";
+pub(super) const CERTIFICATE: &str = "etc/rocketmq/server.pem";
+pub(super) const KEY: &str = "etc/rocketmq/server.key";
 const AUTHORITY_KEY: &str = "secrets/ca.key";
 const AUTHORITY_CERTIFICATE: &str = "secrets/ca.pem";
 /// What the machines and the clients trust since the last run.
@@ -39,7 +43,7 @@ const AUTHORITY_DAYS: u32 = 20 * 365;
 const MACHINE_DAYS: u32 = 2 * 365;
 
 /// The runs that replace the CA. After each one, machines and clients with its files accept those with the files before it.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum AuthorityChange {
     /// `ca.pem` gets the new CA too, and the certificates stay.
     TrustBoth,
@@ -143,17 +147,29 @@ pub(super) async fn copy(
     Ok((trust(directory, plan, &authority).await?, change))
 }
 
+/// Checks the certificate in one machine's directory against the CA in another.
+pub(super) async fn check(holder: &Directory, truster: &Directory) -> anyhow::Result<Date> {
+    let pair = Pair {
+        host: "this machine".to_owned(),
+        certificate: holder.require(CERTIFICATE)?,
+        key: holder.require(KEY)?,
+    };
+    Box::pin(verify(&[pair], &truster.require(AUTHORITY)?)).await
+}
+
+pub(super) fn lacks_name(certificate: &str, name: &str) -> bool {
+    let Ok(der) = CertificateDer::from_pem_slice(certificate.as_bytes()) else { return false };
+    let Ok(parsed) = ParsedCertificate::try_from(&der) else { return false };
+    ServerName::try_from(name).is_ok_and(|name| verify_server_name(&parsed, &name).is_err())
+}
+
 /// This is no error, because servers and remoting clients check no name. Clients use the former address until they have moved.
 fn warn_of_missing_names(pair: &Pair, plan: &Plan, former: Option<&Plan>) {
     let Pair { host, certificate, .. } = pair;
-    let Ok(der) = CertificateDer::from_pem_slice(certificate.as_bytes()) else { return };
-    let Ok(parsed) = ParsedCertificate::try_from(&der) else { return };
     let sets = former.into_iter().chain([plan]).flat_map(|plan| &plan.sets);
     let addresses = sets.filter(|set| set.hosts().any(|known| known == host)).flat_map(|set| &set.address);
     let mut names = BTreeSet::from_iter(addresses.map(ToString::to_string).chain([host.clone()]));
-    names.retain(|name| {
-        ServerName::try_from(name.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_err())
-    });
+    names.retain(|name| lacks_name(certificate, name));
     if !names.is_empty() {
         warn(&format!(
             "{host}.pem does not name {}. Clients that check names cannot connect there, such as Prometheus and the gRPC clients \
@@ -168,7 +184,7 @@ async fn trust(directory: &mut Directory, plan: &Plan, authority: &str) -> anyho
     let mut pairs = Vec::new();
     for host in plan.hosts() {
         pairs.push(read_pair(directory, host)?);
-        directory.add(File::public(format!("{host}/etc/rocketmq/ca.pem"), authority));
+        directory.add(File::public(format!("{host}/{AUTHORITY}"), authority));
     }
     for path in ["admin/conf/ca.pem", "monitoring/ca.pem", TRUSTED] {
         directory.add(File::public(path, authority));
@@ -252,9 +268,9 @@ fn read_key(directory: &Directory, path: &str) -> anyhow::Result<KeyPair> {
 }
 
 fn key_path(host: &str) -> String {
-    format!("{host}/etc/rocketmq/server.key")
+    format!("{host}/{KEY}")
 }
 
 fn certificate_path(host: &str) -> String {
-    format!("{host}/etc/rocketmq/server.pem")
+    format!("{host}/{CERTIFICATE}")
 }

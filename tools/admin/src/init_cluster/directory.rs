@@ -2,6 +2,7 @@
 //!
 //! Always true: a file is replaced whole, and a secret is never readable by other users, not even while it is written.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -12,7 +13,8 @@ use anyhow::{Context, ensure};
 /// The directory, as it will be after [`Self::write`].
 pub(super) struct Directory {
     root: PathBuf,
-    pending: Vec<File>,
+    /// The path, the bytes and the mode of each file.
+    pending: Vec<(String, Vec<u8>, u32)>,
     obsolete: Vec<String>,
 }
 
@@ -39,13 +41,49 @@ impl Directory {
         Ok(())
     }
 
+    pub fn has(&self, path: &str) -> bool {
+        self.root.join(path).exists()
+    }
+
+    /// The paths of all files under this directory.
+    pub fn paths_in(&self, directory: &str) -> anyhow::Result<BTreeSet<String>> {
+        let prefix = format!("{directory}/");
+        let pending = self.pending.iter().map(|(path, ..)| path);
+        let mut paths = BTreeSet::from_iter(pending.filter(|path| path.starts_with(&prefix)).cloned());
+        let full = self.root.join(directory);
+        if full.exists() {
+            for entry in fs::read_dir(&full).with_context(|| format!("cannot read {}", full.display()))? {
+                let entry = entry?;
+                let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
+                if entry.file_type()?.is_dir() {
+                    paths.extend(self.paths_in(&path)?);
+                } else if entry.path().is_file() && !self.obsolete.contains(&path) {
+                    paths.insert(path);
+                }
+            }
+        }
+        Ok(paths)
+    }
+
+    /// The files that a machine installs from this directory, relative to it.
+    pub fn machine_files(&self, directory: &str) -> anyhow::Result<Vec<String>> {
+        let paths = self.paths_in(directory)?.into_iter().map(|path| path[directory.len() + 1..].to_owned());
+        Ok(paths
+            .filter(|path| path.contains('/') && !path.starts_with('.') && !path.ends_with(".new"))
+            .collect())
+    }
+
     pub fn read(&self, path: &str) -> anyhow::Result<Option<String>> {
-        if let Some(file) = self.pending.iter().find(|file| file.path == path) {
-            return Ok(Some(file.text.clone()));
+        Ok(self.read_bytes(path)?.map(|bytes| daemon::text_of_file(&bytes).into_owned()))
+    }
+
+    pub fn read_bytes(&self, path: &str) -> anyhow::Result<Option<Vec<u8>>> {
+        if let Some((_, bytes, _)) = self.pending.iter().find(|(known, ..)| known == path) {
+            return Ok(Some(bytes.clone()));
         }
         let path = self.root.join(path);
         match fs::read(&path) {
-            Ok(bytes) => Ok(Some(daemon::text_of_file(&bytes).into_owned())),
+            Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         }
@@ -60,7 +98,11 @@ impl Directory {
     }
 
     pub fn add(&mut self, file: File) {
-        self.pending.push(file);
+        self.add_bytes(file.path, file.text.into_bytes(), file.mode);
+    }
+
+    pub fn add_bytes(&mut self, path: String, bytes: Vec<u8>, mode: u32) {
+        self.pending.push((path, bytes, mode));
     }
 
     /// Removes a file if it exists.
@@ -73,9 +115,9 @@ impl Directory {
         for path in self.obsolete.iter().map(|path| self.root.join(path)).filter(|path| path.exists()) {
             fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
         }
-        for file in &self.pending {
-            let path = self.root.join(&file.path);
-            file.write(&path).with_context(|| format!("cannot write {}", path.display()))?;
+        for (path, bytes, mode) in &self.pending {
+            let path = self.root.join(path);
+            replace(&path, bytes, *mode).with_context(|| format!("cannot write {}", path.display()))?;
         }
         Ok(())
     }
@@ -97,16 +139,16 @@ impl File {
     pub fn within(self, directory: &str) -> Self {
         Self { path: format!("{directory}/{}", self.path), ..self }
     }
+}
 
-    fn write(&self, path: &Path) -> io::Result<()> {
-        let parent = path.parent().expect("the file is within the directory");
-        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-        let partial = parent.join(".partial");
-        // An interrupted run may have left this file, with another mode.
-        let _ = fs::remove_file(&partial);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(self.mode).open(&partial)?;
-        file.write_all(self.text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(partial, path)
-    }
+fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let parent = path.parent().expect("the file is within the directory");
+    DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+    let partial = parent.join(".partial");
+    // An interrupted run may have left this file, with another mode.
+    let _ = fs::remove_file(&partial);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&partial)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(partial, path)
 }

@@ -5,7 +5,7 @@
 
 use super::directory::File;
 use super::haproxy;
-use super::plan::{CONSOLE_METRICS_PORT, Machine, MachineSet, Plan, joined};
+use super::plan::{CONSOLE_METRICS_PORT, Machine, MachineSet, Plan, file_name_of, joined};
 use super::secrets::Passwords;
 
 /// Where `mqadmin` finds its files when root runs it on a server, within the directory of that machine.
@@ -153,11 +153,17 @@ fn of_system(plan: &Plan, passwords: &Passwords, set: &MachineSet, position: usi
         data = data,
         stores = stores,
         virtual_ip = joined(set.virtual_ip(), ""),
+        removed = joined(
+            plan.removed.iter().map(|(name, _)| format!("/etc/trireme/{}.conf", file_name_of(name))),
+            " "
+        ),
     );
+    let oldest = joined(plan.groups_on(set).take(1).map(|group| format!("{host}:{}", group.port)), "");
     let unit = filled!("stores.conf", data = data, stores = stores);
     let settings = filled!("mqadmin.properties", name_servers = plan.name_servers(), ca_file = "");
     vec![
         File::script("install", install),
+        File::script("restart", filled!("restart", replica = oldest)),
         File::script("import", filled!("import")),
         File::public("etc/default/mqbroker", options),
         File::public("etc/default/trireme", filled!("trireme", ports = plan.ports(set), stores = stores)),

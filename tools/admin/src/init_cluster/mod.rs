@@ -1,19 +1,25 @@
 //! `initCluster`: writes the files of a secured cluster, without a network. Trireme's own.
 //!
 //! `revision` turns the options into a `plan`, which `plan_file` keeps. `secrets` and `certificates` hold what is random, and
-//! `files` and `haproxy` the configuration that follows from those. `update` decides which files `directory` writes, and
-//! `steps` says what is left to do. Always true: all input is checked before the first file is written.
+//! `files` and `haproxy` the configuration that follows from those. `update` brings the `directory` up to date with `merge`, and
+//! `history` records its versions. `tasks` keeps what is left to do, `steps` orders that, and `script` prints and saves it.
+//! `stage` is the part of the script `install` that merges. Always true: all input is checked before the first file is written.
 
 mod certificates;
 mod directory;
 mod files;
 mod haproxy;
+mod history;
+mod merge;
 mod plan;
 mod plan_file;
 mod release_0_6;
 mod revision;
+mod script;
 mod secrets;
+pub(crate) mod stage;
 mod steps;
+mod tasks;
 mod update;
 mod values;
 
@@ -27,12 +33,10 @@ use self::directory::{Directory, File};
 use self::plan::{MachineSet, joined};
 use self::plan_file::PLAN_FILE;
 use self::secrets::Passwords;
+use self::tasks::{PROGRESS_FILE, Task, Tasks};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::warn;
-
-/// The steps of a run that has failed.
-const STEPS_FILE: &str = ".postponed-steps";
 
 pub(crate) const COMMAND: Command = Command {
     name: "initCluster",
@@ -45,6 +49,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("", "virtual-ip", "unused IPv4 address in the hosts' subnet, which keepalived moves"),
         Opt::value("", "load-balancer", "host of HAProxy or of a cloud's balancer, instead of a virtual IP"),
         Opt::value("", "groups", "number of Raft groups on the hosts, 1 to 3 [default: 1]"),
+        Opt::value("", "remove-group", "in a later run: the name of a Raft group that is drained"),
         Opt::value("", "cluster-name", "name of the cluster [default: DefaultCluster]"),
         Opt::value(
             "",
@@ -90,25 +95,39 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         call.given.has("certificates") && authority != Some(AuthorityChange::TrustBoth);
 
     let former_passwords = passwords.last_written(&directory, former.unwrap_or(&plan).main_host())?;
-    let former_files = former.map(|former| files::all(former, &passwords)).unwrap_or_default();
-    let checksums = match (former, stored.unwrap_or_default()) {
-        (Some(former), stored) if !update::has_checksums(&stored) => {
-            release_0_6::adopt(&mut directory, former, &files::all(former, &former_passwords))?
+    let former_files = former.map(|former| files::all(former, &former_passwords)).unwrap_or_default();
+    let records = match (former, stored.unwrap_or_default()) {
+        (Some(former), stored) if stored.get("format").is_none() => {
+            history::adopt(&mut directory, former, stored, &former_files)?
         }
         (_, stored) => stored,
     };
-    let update = update::update(&mut directory, &checksums, &former_files, files::all(&plan, &passwords))?;
-    let mut steps = match former {
-        Some(former) => steps::later(out, &plan, former, &update.changed, authority),
-        None => steps::first(out, &plan),
-    };
-    if passwords != former_passwords {
-        steps.insert_str(0, steps::NEW_PASSWORD);
+    let mut update = update::update(&mut directory, &records, &former_files, files::all(&plan, &passwords))?;
+    history::record(&mut directory, &plan, &records, &mut update)?;
+
+    let mut tasks = Tasks::unfinished(&mut directory)?;
+    match former {
+        Some(former) => tasks.add_changes(former, &plan, &update.changed),
+        None => tasks.add_installation(&plan),
     }
-    let is_repeated = update.changed.is_empty() && authority.is_none();
-    let steps = with_postponed_steps(&mut directory, steps, is_repeated, !update.unmerged.is_empty())?;
+    tasks.add(Task::Password("admin".to_owned()), passwords.admin != former_passwords.admin);
+    tasks.add(Task::Password("broker".to_owned()), passwords.broker != former_passwords.broker);
+    if let Some(change) = authority {
+        // Each round replaces the files of the last. Only a directory in which `apply` is used knows whether they were installed.
+        if let Some(last) = tasks.authority() {
+            ensure!(
+                !directory.has(PROGRESS_FILE),
+                "the last round of changing the certificate authority is not finished: first run {out}/apply"
+            );
+            tasks.open.remove(&Task::Authority(last));
+        }
+        tasks.open.insert(Task::Authority(change));
+    }
+    let script = steps::script(out, &plan, &tasks);
+    directory.add(tasks.file()?);
+    directory.add(script.file(tasks.run));
     // The plan comes last, so that a run that is interrupted can be repeated. Its checksums could confirm a guessed password.
-    directory.add(File::secret(PLAN_FILE, plan_file::text(&plan, &update.checksums)));
+    directory.add(File::secret(PLAN_FILE, plan_file::text(&plan, &update.records)));
     directory.write()?;
 
     for zone in
@@ -117,34 +136,12 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         warn(&format!("most hosts are in zone {zone}, so the cluster stops if that zone fails"));
     }
     writeln!(call.out, "The files are in {out}. The certificates are valid until {expiry}.")?;
-    write!(call.out, "{steps}")?;
+    write!(call.out, "{}", script.printed())?;
     ensure!(
         update.unmerged.is_empty(),
-        "these files must change, but they have been edited, so the new text is beside them. Before you take the steps above, \
-         merge each FILE.new into its FILE, and delete it:{}",
-        joined(update.unmerged.iter().map(|path| format!(" {out}/{path}.new")), "")
+        "you have edited settings that must change now. Before you take the steps above, merge each FILE.new into its FILE, and \
+         delete it:{}",
+        joined(update.unmerged.iter().map(|(path, keys)| format!(" {out}/{path}.new ({keys})")), "")
     );
     Ok(())
-}
-
-/// An operator repeats a run that has failed, but the plan has changed by then. So its steps are kept until a run succeeds.
-fn with_postponed_steps(
-    directory: &mut Directory,
-    steps: String,
-    is_repeated: bool,
-    fails: bool,
-) -> anyhow::Result<String> {
-    let (preface, steps) = match directory.read(STEPS_FILE)? {
-        Some(postponed) if is_repeated => (steps::POSTPONED, postponed),
-        Some(postponed) => {
-            (steps::POSTPONED, format!("{postponed}\nThe next steps are for a later change.\n{steps}"))
-        }
-        None => ("", steps),
-    };
-    if fails {
-        directory.add(File::public(STEPS_FILE, &steps));
-    } else {
-        directory.remove(STEPS_FILE.to_owned());
-    }
-    Ok(format!("{preface}{steps}"))
 }

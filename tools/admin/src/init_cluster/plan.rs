@@ -5,10 +5,10 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 /// The ports of a tenth Raft group would leave the range from 10909 to 10991.
-const GROUPS_MAX: usize = 9;
+const GROUPS_MAX: u16 = 9;
 pub(super) const CONSOLE_METRICS_PORT: u16 = 5560;
 
 /// A cluster.
@@ -20,6 +20,8 @@ pub(super) struct Plan {
     /// In the order in which they were added.
     pub sets: Vec<MachineSet>,
     pub groups: Vec<Group>,
+    /// The name and the number of each removed Raft group, whose stores may still be on the machines.
+    pub removed: Vec<(String, u16)>,
     pub data_directory: String,
     pub allows_plain_clients: bool,
     pub has_own_certificates: bool,
@@ -63,33 +65,40 @@ pub(super) struct Group {
     pub name: String,
     /// The index of its machines at the first site.
     pub set: usize,
+    /// Decides its ports.
+    pub number: u16,
     pub port: u16,
     pub raft_port: u16,
     pub metrics_port: u16,
 }
 
 impl Plan {
-    /// Adds a Raft group on the next ports. Without a name, it gets the first free one from `broker-a` on.
+    /// Adds a Raft group on free ports. Without a name, it gets the first one from `broker-a` on that no group has had.
+    /// A removed group that is named again gets its former ports.
     pub fn add_group(&mut self, set: usize, name: Option<String>) -> anyhow::Result<()> {
-        ensure!(self.groups.len() < GROUPS_MAX, "this command writes at most {GROUPS_MAX} Raft groups");
-        let is_free = |file_name: &String| self.groups.iter().all(|group| group.file_name() != *file_name);
-        let name = name.or_else(|| ('a'..='z').map(|letter| format!("broker-{letter}")).find(is_free));
-        let number = self.groups.len() as u16;
-        let metrics_port = 5557 + number;
-        let group = Group {
-            name: name.expect("there are more letters than groups"),
-            set,
-            port: 10911 + 10 * number,
-            raft_port: 40911 + 10 * number,
-            metrics_port: metrics_port + u16::from(metrics_port >= CONSOLE_METRICS_PORT),
-        };
-        let file_name = group.file_name();
-        ensure!(
-            is_free(&file_name),
-            "two Raft groups would have {file_name}.conf: choose another broker name"
-        );
-        self.groups.push(group);
+        let is_free = |name: &str| self.groups.iter().all(|group| group.file_name() != file_name_of(name));
+        let is_unused =
+            |name: &String| is_free(name) && self.removed.iter().all(|(old, _)| file_name_of(old) != *name);
+        let name = name.or_else(|| ('a'..='z').map(|letter| format!("broker-{letter}")).find(is_unused));
+        let name = name.context("all names up to broker-z have been used: give --broker-names")?;
+        let file_name = file_name_of(&name);
+        ensure!(is_free(&name), "two Raft groups would have {file_name}.conf: choose another broker name");
+        let former = self.removed.iter().find(|(old, _)| *old == name).map(|(_, number)| *number);
+        let unused = (0..GROUPS_MAX).filter(|number| self.removed.iter().all(|(_, old)| old != number));
+        let number = (former.into_iter().chain(unused).chain(0..GROUPS_MAX))
+            .find(|number| self.groups.iter().all(|group| group.number != *number))
+            .with_context(|| format!("this command writes at most {GROUPS_MAX} Raft groups"))?;
+        self.removed.retain(|(old, _)| file_name_of(old) != file_name);
+        self.groups.push(Group::new(name, set, number)?);
         Ok(())
+    }
+
+    pub fn group(&self, name: &str) -> Option<&Group> {
+        self.groups.iter().find(|group| group.name == name)
+    }
+
+    pub fn set_of(&self, host: &str) -> Option<&MachineSet> {
+        self.sets.iter().find(|set| set.hosts().any(|known| known == host))
     }
 
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
@@ -118,7 +127,7 @@ impl Plan {
 
     /// The machines that gRPC clients connect to.
     pub fn main_set(&self) -> &MachineSet {
-        self.voters(&self.groups[0])
+        self.sets.iter().find(|set| set.has_name_servers() && !self.is_standby(set)).expect("one site votes")
     }
 
     /// The machine that runs the console, and the printed `mqadmin` commands.
@@ -222,9 +231,21 @@ impl MachineSet {
 }
 
 impl Group {
-    /// The name of its store, and of its file without `.conf`. The manual's commands find both as `broker-*`.
+    pub fn new(name: String, set: usize, number: u16) -> anyhow::Result<Self> {
+        ensure!(number < GROUPS_MAX, "the number of {name} must be below {GROUPS_MAX}, got {number}");
+        let metrics_port = 5557 + number;
+        Ok(Self {
+            name,
+            set,
+            number,
+            port: 10911 + 10 * number,
+            raft_port: 40911 + 10 * number,
+            metrics_port: metrics_port + u16::from(metrics_port >= CONSOLE_METRICS_PORT),
+        })
+    }
+
     pub fn file_name(&self) -> String {
-        format!("broker-{}", self.name.strip_prefix("broker-").unwrap_or(&self.name))
+        file_name_of(&self.name)
     }
 }
 
@@ -235,6 +256,11 @@ impl fmt::Display for Address {
             Self::LoadBalancer(host) => host.fmt(out),
         }
     }
+}
+
+/// The name of a Raft group's store, and of its file without `.conf`. The manual's commands find both as `broker-*`.
+pub(super) fn file_name_of(group: &str) -> String {
+    format!("broker-{}", group.strip_prefix("broker-").unwrap_or(group))
 }
 
 pub(super) fn joined(items: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {

@@ -5,31 +5,51 @@
 use anyhow::{Context, ensure};
 use daemon::Properties;
 
-use super::plan::{Machine, MachineSet, Plan, joined};
+use super::plan::{Group, Machine, MachineSet, Plan, joined};
 use super::revision::{DEFAULT_CLUSTER, parse_address};
 use super::values::{parse_data_directory, parse_host, parse_hosts, parse_name, parse_zones};
 
 pub(super) const PLAN_FILE: &str = "cluster.properties";
+/// The format of the directory. Releases 0.6.0 and 0.7.0 wrote the first two, without a number.
+const FORMAT: &str = "3";
 
 pub(super) fn read(stored: &Properties) -> anyhow::Result<Plan> {
     let value = |key: &str| stored.get(key).unwrap_or_default();
+    ensure!(
+        ["", FORMAT].contains(&value("format")),
+        "a later release has written the format {}: use that release's mqadmin",
+        value("format")
+    );
     let indexes = (0..).take_while(|index| *index == 0 || stored.get(&key_of(*index, "hosts")).is_some());
     let sets = indexes.map(|index| read_set(stored, index)).collect::<anyhow::Result<Vec<_>>>()?;
     let mut plan = Plan {
         id: parse_name(value("id")).context("id")?,
         cluster_name: parse_name(stored.get("cluster-name").unwrap_or(DEFAULT_CLUSTER))?,
         groups: Vec::new(),
+        removed: Vec::new(),
         data_directory: parse_data_directory(value("data-dir"))?,
         allows_plain_clients: value("allow-plain-clients") == "true",
         has_own_certificates: value("certificates") == "supplied",
         second_site_votes: value("second-site-votes") == "true" && sets.iter().any(|set| set.is_second_site),
         sets,
     };
-    for number in 0..value("groups").parse::<usize>().context("groups")? {
-        let item = |key: &str| stored.get(key).and_then(|list| list.split(',').nth(number));
+    let count = match stored.get("group-numbers") {
+        Some(numbers) => numbers.split(',').count(),
+        None => value("groups").parse().context("groups")?,
+    };
+    for position in 0..count {
+        let item = |key: &str| stored.get(key).and_then(|list| list.split(',').nth(position));
         let set: usize = item("group-sets").map_or(Ok(0), str::parse).context("group-sets")?;
         ensure!(plan.sets.get(set).is_some_and(|set| !set.is_second_site), "the first site has no set {set}");
-        plan.add_group(set, item("broker-names").map(parse_name).transpose()?)?;
+        match (item("broker-names").map(parse_name).transpose()?, item("group-numbers")) {
+            (Some(name), Some(number)) => {
+                plan.groups.push(Group::new(name, set, number.parse().context("group-numbers")?)?)
+            }
+            (name, _) => plan.add_group(set, name)?,
+        }
+    }
+    for (name, number) in value("removed-groups").split(',').filter_map(|group| group.split_once(':')) {
+        plan.removed.push((parse_name(name)?, number.parse().context("removed-groups")?));
     }
     ensure!(!plan.groups.is_empty(), "groups must not be 0");
     Ok(plan)
@@ -38,16 +58,22 @@ pub(super) fn read(stored: &Properties) -> anyhow::Result<Plan> {
 /// The text of the file, which also keeps the checksums.
 pub(super) fn text(plan: &Plan, checksums: &Properties) -> String {
     let mut stored = Properties::from_iter([
+        ("format", FORMAT.to_owned()),
         ("id", plan.id.clone()),
         ("cluster-name", plan.cluster_name.clone()),
         ("data-dir", plan.data_directory.clone()),
         ("allow-plain-clients", plan.allows_plain_clients.to_string()),
         ("certificates", if plan.has_own_certificates { "supplied" } else { "generated" }.to_owned()),
         ("second-site-votes", plan.second_site_votes.to_string()),
-        ("groups", plan.groups.len().to_string()),
+        ("group-numbers", joined(plan.groups.iter().map(|group| group.number), ",")),
+        ("removed-groups", joined(plan.removed.iter().map(|(name, number)| format!("{name}:{number}")), ",")),
         ("broker-names", joined(plan.groups.iter().map(|group| &group.name), ",")),
         ("group-sets", joined(plan.groups.iter().map(|group| group.set), ",")),
     ]);
+    // Release 0.7.0 needs this key, and derives the ports from each group's position.
+    if plan.groups.iter().zip(0..).all(|(group, position)| group.number == position) {
+        stored.insert("groups", plan.groups.len().to_string());
+    }
     for set in &plan.sets {
         for (key, value) in [
             ("hosts", joined(set.hosts(), ",")),

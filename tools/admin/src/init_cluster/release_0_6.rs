@@ -5,8 +5,8 @@
 use daemon::Properties;
 
 use super::directory::{Directory, File};
+use super::merge::{Base, checksum};
 use super::plan::Plan;
-use super::update::{checksum, record};
 
 /// How the lines begin that had a placeholder, separated by `|`.
 const VARIABLE_LINES: &str = "# A replica of|# Copies the files|identity=|host=|hosts=|data=|stores=|virtual_ip=|ports=|\
@@ -46,9 +46,9 @@ pub(super) fn adopt(directory: &mut Directory, plan: &Plan, former: &[File]) -> 
     for file in former {
         let Some(found) = directory.read(&file.path)? else { continue };
         if is_untouched(&found, file) {
-            record(&mut checksums, &file.path, &found);
+            Base::of(&file.path, &found).record(&mut checksums, &file.path);
         } else if !OUTDATED.iter().any(|name| file.path.ends_with(name)) {
-            record(&mut checksums, &file.path, &file.text);
+            Base::of(&file.path, &file.text).record(&mut checksums, &file.path);
         }
         let Some((host, path)) = file.path.split_once('/') else { continue };
         let copy = format!("{host}/.0.6.0/{path}");

@@ -1,6 +1,6 @@
 //! Turns the options of a run into a plan. A run is about one set of machines, to which its address, zones and groups apply.
 //!
-//! Always true: a run removes no Raft group, and changes no group's name, ports or directory. A repeated run changes nothing.
+//! Always true: a run changes no Raft group's name, ports or directory. A repeated run changes nothing.
 
 use anyhow::{Context, bail, ensure};
 
@@ -18,12 +18,14 @@ pub(super) fn first(given: &Given) -> anyhow::Result<Plan> {
     let Some(("hosts", hosts)) = named_hosts(given)? else {
         bail!("a new cluster needs --hosts, such as mq0,mq1,mq2");
     };
+    ensure!(!given.has("remove-group"), "a new cluster has no Raft group to remove: check --out");
     let mut plan = Plan {
         id: random_hex::<4>()?,
         cluster_name: parse_name(given.value("cluster-name").unwrap_or(DEFAULT_CLUSTER))
             .context("--cluster-name")?,
         sets: Vec::new(),
         groups: Vec::new(),
+        removed: Vec::new(),
         data_directory: parse_data_directory(given.value("data-dir").unwrap_or("/var/lib/trireme"))?,
         allows_plain_clients: false,
         has_own_certificates: false,
@@ -40,6 +42,14 @@ pub(super) fn later(former: &Plan, given: &Given) -> anyhow::Result<Plan> {
         "this cluster uses your own certificates: name their directory with --certificates"
     );
     let mut plan = former.clone();
+    if let Some(name) = given.value("remove-group") {
+        if let Some(key) =
+            HOST_OPTIONS.into_iter().chain(["groups", "broker-names"]).find(|key| given.has(key))
+        {
+            bail!("--remove-group and --{key} each need a run of their own");
+        }
+        remove_group(&mut plan, name)?;
+    }
     let index = match named_hosts(given)? {
         None => plan.main_set().index,
         Some(("hosts", hosts)) => replace_host(&mut plan, &hosts)?,
@@ -204,10 +214,34 @@ fn add_groups(plan: &mut Plan, set: usize, given: &Given) -> anyhow::Result<()> 
     };
     ensure!(
         count >= names.len(),
-        "--groups {count} is too few for {}: leave the option out",
+        "--groups {count} is too few for {}: leave the option out, or use --remove-group",
         names.join(",")
     );
     (present.len()..count).try_for_each(|number| plan.add_group(set, names.get(number).cloned()))
+}
+
+/// Machines that lose their last Raft group leave the plan.
+fn remove_group(plan: &mut Plan, name: &str) -> anyhow::Result<()> {
+    let Some(position) = plan.groups.iter().position(|group| group.name == name) else {
+        ensure!(
+            plan.removed.iter().any(|(old, _)| old == name),
+            "this cluster has no Raft group {name:?}: choose among {}",
+            joined(plan.groups.iter().map(|group| &group.name), ", ")
+        );
+        return Ok(());
+    };
+    let gone = plan.groups.remove(position);
+    if plan.groups.iter().all(|group| group.set != gone.set) {
+        ensure!(
+            gone.set != 0,
+            "{name} is the last Raft group on the machines that gRPC clients connect to: first add another one there with --groups"
+        );
+        plan.sets.remove(gone.set);
+        plan.sets[gone.set..].iter_mut().for_each(|set| set.index -= 1);
+        plan.groups.iter_mut().filter(|group| group.set > gone.set).for_each(|group| group.set -= 1);
+    }
+    plan.removed.push((gone.name, gone.number));
+    Ok(())
 }
 
 fn check_addresses(plan: &Plan) -> anyhow::Result<()> {

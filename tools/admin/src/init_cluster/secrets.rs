@@ -59,11 +59,15 @@ impl Passwords {
     /// The passwords of the last run, as this host's file has them. They differ after the operator has changed one in `secrets`.
     pub fn last_written(&self, directory: &Directory, host: &str) -> anyhow::Result<Self> {
         let text = directory.read(&format!("{host}/etc/trireme/namesrv.conf"))?.unwrap_or_default();
+        let users = directory.read(&format!("{host}/console/console-users.properties"))?.unwrap_or_default();
+        let users = Properties::parse(&users).unwrap_or_default();
+        let operator = users.get("operator").and_then(|value| value.strip_suffix(",1"));
         let after = |start: &str| text.rsplit_once(start)?.1.split('"').next();
         Ok(Self {
             admin: after(r#""admin","password":""#).unwrap_or(&self.admin).to_owned(),
             broker: after(r#""broker","secretKey":""#).unwrap_or(&self.broker).to_owned(),
-            ..self.clone()
+            operator: operator.unwrap_or(&self.operator).to_owned(),
+            example: self.example.clone(),
         })
     }
 }

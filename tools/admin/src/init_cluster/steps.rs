@@ -1,409 +1,380 @@
-//! What the operator has to do with the files. The steps of a later run follow from the difference between two plans.
+//! Puts the open tasks into the order of their steps.
 //!
-//! Always true: only `addReplica` and `removeReplica` change the members of a running Raft group.
+//! Always true: each step can be repeated, and only `addReplica` and `removeReplica` change the members of a running Raft group.
+
+use std::collections::BTreeSet;
 
 use raft_rules::quoted;
 
 use super::certificates::AuthorityChange;
-use super::plan::{Group, Machine, MachineSet, Plan, joined};
+use super::plan::{Group, Machine, MachineSet, Plan, file_name_of, joined};
+use super::script::Script;
+use super::tasks::{Task, Tasks};
 
-pub(super) const NEW_PASSWORD: &str = "
-The files have a new password. A running cluster keeps the former one, and would refuse them. So follow
-docs/operate/keys.md, which changes the password between the copy and the installation.
-";
-pub(super) const POSTPONED: &str = "
-The last run failed because of edited files, so here are its steps again. If you have taken them already, repeat only the
-copy and the installation.
-";
-
-/// Collects the text of the steps.
 struct Steps<'a> {
-    /// The directory, as a word for a shell.
-    out: String,
     plan: &'a Plan,
-    text: String,
+    tasks: &'a Tasks,
+    /// All machines, the voters first. A new Raft group forms before its standbys start.
+    hosts: Vec<&'a str>,
+    script: Script,
 }
 
-pub(super) fn first(out: &str, plan: &Plan) -> String {
-    let mut steps = Steps::new(out, plan);
-    let out = steps.out.clone();
-    let set = plan.main_set();
-    steps.prepare(set);
+pub(super) fn script(out: &str, plan: &Plan, tasks: &Tasks) -> Script {
+    let mut sets = Vec::from_iter(&plan.sets);
+    sets.sort_by_key(|set| plan.is_standby(set));
+    let hosts = sets.iter().flat_map(|set| set.hosts()).collect();
+    let mut steps = Steps { plan, tasks, hosts, script: Script::new(out) };
+    let (added, present): (Vec<&Group>, Vec<&Group>) =
+        plan.groups.iter().partition(|group| tasks.has(&Task::AddGroup(group.name.clone())));
+    steps.prepare(&added);
     steps.install();
-    steps.run("On each machine, start the services", [enable(set)]);
-    for (host, directory) in plan.balancers() {
-        steps.balancer(host, &directory);
-    }
-    steps.run(
-        "Here, create the example's user and topic, and check the cluster",
-        [format!("{out}/admin/create-example"), format!("ROCKETMQ_HOME={out}/admin mqadmin doctor")],
-    );
-    steps.console();
-    steps.say(&format!(
-        "Applications need {out}/application, and Prometheus needs {out}/monitoring.\n\
-         Keep a safe copy of {out}, and keep {out}/secrets off the servers.\n\
-         To bring RocketMQ's messages along, import them before you start a service: see docs/deploy/move-in.md."
-    ));
-    steps.text
-}
-
-/// `changed` has the paths of the files that have new settings.
-pub(super) fn later(
-    out: &str,
-    plan: &Plan,
-    former: &Plan,
-    changed: &[String],
-    authority: Option<AuthorityChange>,
-) -> String {
-    let mut steps = Steps::new(out, plan);
-    let out = steps.out.clone();
-    if let Some(change) = authority {
-        steps.authority(change);
-    }
-    if former.allows_plain_clients && !plan.allows_plain_clients {
-        steps.say("First switch every client to TLS. After these steps, the servers refuse the others.");
-    }
-    for set in &plan.sets {
-        if former.sets.get(set.index).is_none_or(|old| old.address != set.address) {
-            steps.prepare(set);
-        }
-    }
-    if plan.groups != former.groups || !plan.hosts().eq(former.hosts()) {
-        steps.say(&format!(
-            "New machines need the package. New replicas get the passwords in {out}/secrets/passwords.properties,\n\
-             so that file must be up to date."
-        ));
-    }
-    for Group { name, port, raft_port, metrics_port, .. } in &plan.groups[former.groups.len()..] {
-        steps.say(&format!(
-            "For {name}, open the ports {port} and {} to clients, {raft_port} to its replicas, and {metrics_port} to Prometheus.",
-            port - 2
-        ));
-    }
-    steps.install();
-    for (old, set) in former.sets.iter().zip(&plan.sets) {
-        if let Some((old, new)) = old.machines.iter().zip(&set.machines).find(|(old, new)| old != new) {
-            steps.replacement(former, set, old, new);
-        }
-    }
-    steps.services(former);
-    steps.standbys(former);
-    steps.settings(former);
-    steps.addresses(former, changed);
-    steps.open_groups(former);
-    // Release 0.6.0 wrote no files for the console, and an alert fires while it does not run.
-    let console_users = format!("{}/console/console-users.properties", plan.main_host());
-    if plan.main_host() != former.main_host() || changed.contains(&console_users) {
-        steps.console();
-    } else if plan.name_servers() != former.name_servers() {
-        steps.say("If the console runs, restart it, so that it knows the new name servers.");
-    }
-    if changed.iter().any(|path| path == "application/env") {
-        steps.say(&format!("Give applications the new {out}/application/env."));
-    }
-    if changed.iter().any(|path| path.starts_with("admin/conf/")) {
-        steps.say(&format!("Replace any copies of {out}/admin."));
-    }
-    if changed.iter().any(|path| path.starts_with("monitoring/")) {
-        steps.say(&format!("Give Prometheus the new files in {out}/monitoring."));
-    }
-    if plan == former && authority.is_none() {
-        steps.run(
-            "Running servers use the new certificates within five seconds. On a new machine, start the services",
-            [enable(plan.main_set())],
-        );
-    }
-    steps.text
+    steps.stop_leaving_machines();
+    sets.iter().for_each(|set| steps.start(set));
+    // A replaced machine must vote before another one restarts.
+    present.iter().for_each(|group| steps.change_members(group));
+    steps.restart();
+    added.iter().for_each(|group| steps.change_members(group));
+    steps.settings();
+    steps.addresses();
+    steps.finish(&added);
+    steps.notes();
+    steps.script
 }
 
 impl<'a> Steps<'a> {
-    fn new(out: &str, plan: &'a Plan) -> Self {
-        Self { out: quoted(out.trim_end_matches('/')), plan, text: String::new() }
+    fn hosts_with(&self, task: fn(String) -> Task) -> Vec<&'a str> {
+        self.hosts.iter().copied().filter(|host| self.tasks.has(&task((*host).to_owned()))).collect()
     }
 
-    fn say(&mut self, paragraph: &str) {
-        self.text += &format!("\n{paragraph}\n");
+    fn hosts_with_changed(&self, prefix: &str) -> Vec<&'a str> {
+        self.hosts
+            .iter()
+            .copied()
+            .filter(|host| self.tasks.has_changed(&format!("{host}/{prefix}")))
+            .collect()
     }
 
-    /// Adds a step, unless it has no commands.
-    fn run(&mut self, title: &str, commands: impl IntoIterator<Item = String>) {
-        let commands = joined(commands, "\n    ");
-        if !commands.is_empty() {
-            self.say(&format!("{title}:\n    {commands}"));
+    fn administer(&mut self, title: &str, commands: impl IntoIterator<Item = String>) {
+        self.script.on(&[self.plan.main_host()], title, commands);
+    }
+
+    /// What must hold before any machine changes.
+    fn prepare(&mut self, added: &[&Group]) {
+        let Self { plan, tasks, script, .. } = self;
+        for set in
+            plan.sets.iter().filter(|set| set.hosts().any(|host| tasks.has(&Task::Start(host.to_owned()))))
+        {
+            let more = if set.virtual_ip().is_some() { ", and keepalived and nftables" } else { "" };
+            script.say(&format!("The machines {} need the package{more}.", joined(set.hosts(), ", ")));
         }
-    }
-
-    fn administer(&mut self, purpose: &str, commands: impl IntoIterator<Item = String>) {
-        self.run(&format!("On {}, {purpose}", self.plan.main_host()), commands);
-    }
-
-    /// What the address of these machines needs.
-    fn prepare(&mut self, set: &MachineSet) {
-        let hosts = joined(set.hosts(), ", ");
-        if let Some(ip) = set.virtual_ip() {
-            self.say(&format!("For the virtual IP {ip}, first install keepalived and nftables on {hosts}."));
+        let ports = added.iter().map(|Group { name, port, raft_port, metrics_port, .. }| {
+            format!(
+                "For {name}, open the ports {port} and {} to clients, {raft_port} to its replicas, and {metrics_port} to Prometheus.",
+                port - 2
+            )
+        });
+        if !added.is_empty() {
+            script.by_hand("open the firewall", &joined(ports, "\n"));
         }
-        if set.address.is_none() {
-            self.say(
-                "This cluster has neither --virtual-ip nor --load-balancer. When a leader fails, remoting clients pause for up to 33 s.\n\
-                 A gRPC client with one endpoint waits until the machine of that endpoint is back.",
-            );
+        for task in &tasks.open {
+            match task {
+                Task::Postponed(text) => script.by_hand("finish the steps of an earlier release", text.trim()),
+                Task::TlsMode if !plan.allows_plain_clients => script.by_hand(
+                    "switch the clients to TLS",
+                    "First switch every client to TLS. After these steps, the servers refuse the others.",
+                ),
+                Task::ExchangeSites => script.by_hand(
+                    "move the Raft groups",
+                    "The files now have the voters at the other site. They move no Raft group: first finish the planned move of\n\
+                     docs/second-site.md, or the take-over of docs/operate/take-over.md.",
+                ),
+                Task::Password(user) if user == "broker" => script.by_hand(
+                    "plan a short outage",
+                    "The brokers' password changes, so you will have to stop all machines together. See docs/operate/keys.md.",
+                ),
+                Task::Authority(AuthorityChange::NewCertificates) => script.by_hand(
+                    "let all clients trust the new authority",
+                    "This run has the certificates of the new authority. Continue only if every machine and every application uses\n\
+                     the ca.pem of the last run.",
+                ),
+                Task::RemoveGroup { group, hosts } => {
+                    // The installation takes the group out of the options, and a machine that leaves disables its service.
+                    let host = hosts.iter().find(|host| !tasks.is_retired(host)).unwrap_or(&hosts[0]);
+                    let runs = match plan.set_of(host) {
+                        Some(_) => format!("grep -qs /{}.conf /etc/default/mqbroker", file_name_of(group)),
+                        None => "systemctl is-enabled mqbroker".to_owned(),
+                    };
+                    let check = format!("if {runs}; then mqadmin drainBroker -b {group} --check -t 300; fi");
+                    script.on(&[host.as_str()], &format!("check that {group} is drained"), [check]);
+                }
+                _ => {}
+            }
         }
     }
 
     fn install(&mut self) {
-        let hosts = joined(self.plan.hosts(), " ");
-        let copy = format!("for host in {hosts}; do scp -r {}/$host root@$host:; done", self.out);
-        self.run("Copy each machine's directory to it", [copy]);
-        self.run(
-            "On each machine, install the files as root. With the archive, add --archive DIRECTORY",
-            ["~/HOST/install".to_owned()],
-        );
-    }
-
-    fn console(&mut self) {
-        self.administer("start the console", ["systemctl enable --now mqconsole".to_owned()]);
-        self.say(&format!(
-            "Sign in at https://{}:8088 as operator, with the password in {}/secrets/passwords.properties.",
-            self.plan.main_host(),
-            self.out
-        ));
-    }
-
-    fn authority(&mut self, change: AuthorityChange) {
-        let give = format!(
-            "Give {}/application/ca.pem to every application, administrator and Prometheus",
-            self.out
-        );
-        self.say(&match change {
-            AuthorityChange::TrustBoth => format!(
-                "The certificate authority changes, which takes up to three runs. This run only adds the new authority to ca.pem,\n\
-                 and the machines keep their certificates.\n\
-                 {give}, and take the steps below.\n\
-                 Repeat this command only when all of them use that file: the next run locks the others out."
-            ),
-            AuthorityChange::NewCertificates => "This run has the certificates of the new authority. Take the steps below only if every machine and every\n\
-                 application uses the ca.pem of the last run. Then repeat this command, which removes the former authority."
-                .to_owned(),
-            AuthorityChange::Complete => format!(
-                "ca.pem is now your own file. Take the steps below only if every machine has the files of the last run.\n{give}."
-            ),
-        });
-    }
-
-    fn balancer(&mut self, host: &str, directory: &str) {
-        let plan = self.plan;
-        self.run(
-            &format!("For HAProxy, copy {}/{directory} to {host}, and run there", self.out),
-            [format!("{directory}/install"), "systemctl restart haproxy".to_owned()],
-        );
-        let routes = plan.sets_behind(host).map(|set| {
-            format!(
-                "{} and 8081 through to {}",
-                plan.ports(set).replace(' ', ", "),
-                joined(set.hosts(), ", ")
-            )
-        });
-        self.say(&format!(
-            "A cloud's balancer must pass the TCP ports {}, and reset the connections of a\n\
-             machine that fails its health check. Check each port with a TLS handshake, or call grpc.health.v1.Health/Check with TLS\n\
-             on port 8081. A check that only connects does not notice a frozen broker.",
-            joined(routes, ",\nand ")
-        ));
-    }
-
-    fn replacement(&mut self, former: &Plan, set: &MachineSet, old: &Machine, new: &Machine) {
-        let host = &new.host;
-        self.run(&format!("On {host}, start the services"), [enable(set)]);
-        let is_standby = self.plan.is_standby(set);
-        // mqadmin asks the first name server of its list, and no leader has registered at a new one yet.
-        let name_servers = self.plan.name_servers();
-        let others = name_servers.strip_prefix(&format!("{host}:9876;"));
-        let option = others.map(|others| format!(" -n {}", quoted(others))).unwrap_or_default();
-        let commands = former.groups_on(set).flat_map(|group| {
-            let [add, wait] = add_replica(group, new, is_standby);
-            let remove = format!("mqadmin removeReplica -b {} -i n{}{option}", group.name, old.number);
-            [format!("{add}{option}"), wait, remove]
-        });
-        self.run(
-            &format!("Then, on {host}, put its replicas in the place of those of {}", old.host),
-            commands,
-        );
-        self.say(&format!(
-            "Keep {0} switched off, and delete {1}/{0}.\n\
-             If you only corrected a name and have installed nothing yet, delete {1} and begin again.",
-            old.host, self.out
-        ));
-    }
-
-    /// Starts new machines, and restarts those that need it. A new Raft group forms before its standbys start.
-    fn services(&mut self, former: &Plan) {
-        let plan = self.plan;
-        let mut sets = Vec::from_iter(&plan.sets);
-        sets.sort_by_key(|set| plan.is_standby(set));
-        for set in sets {
-            let hosts = joined(set.hosts(), ", ");
-            let has_new_mode = plan.allows_plain_clients != former.allows_plain_clients;
-            let ports = former.ports(set);
-            if set.index >= former.sets.len() {
-                self.run(&format!("On {hosts}, start the services"), [enable(set)]);
-            } else if has_new_mode || plan.ports(set) != ports {
-                let services =
-                    if has_new_mode && set.has_name_servers() { "mqnamesrv mqbroker" } else { "mqbroker" };
-                self.run(
-                    &format!("On {hosts}, one machine after the other, restart and wait"),
-                    restart(services, &ports),
-                );
-            }
-            for group in plan.groups[former.groups.len()..].iter().filter(|group| plan.voters(group) == set) {
-                let Group { name, port, .. } = group;
-                let close = update_setting(&set.machines[0].host, group, "brokerPermission", "4");
-                self.administer(
-                    &format!("wait for {name}, and close it to producers"),
-                    [on_each(set, &format!("mqadmin waitForReplica -b $host:{port}")), close],
-                );
-            }
+        let Self { plan, tasks, hosts, script } = self;
+        script.copy(hosts);
+        let voters =
+            Vec::from_iter(plan.sets.iter().filter(|set| !plan.is_standby(set)).flat_map(MachineSet::hosts));
+        for user in
+            ["admin", "broker"].into_iter().filter(|user| tasks.has(&Task::Password((*user).to_owned())))
+        {
+            let title = format!("give the Raft groups the new password of {user}");
+            script.on(&voters, &title, [format!("~/HOST/install --password {user}")]);
         }
-    }
-
-    fn standbys(&mut self, former: &Plan) {
-        let plan = self.plan;
-        if plan.second_site_votes != former.second_site_votes {
-            self.say(
-                "The files now have the voters at the other site. They move no Raft group: first finish the planned move of\n\
-                 docs/second-site.md, or the take-over of docs/operate/take-over.md.",
+        script.on(hosts, "install the files", ["~/HOST/install"]);
+        if tasks.has(&Task::Found) {
+            script.say("With the archive, add --archive DIRECTORY.");
+        }
+        if tasks.has(&Task::Password("broker".to_owned())) {
+            script.by_hand(
+                "restart all servers together",
+                "Stop mqbroker and mqnamesrv on all machines now. When all have stopped, start them again.",
             );
         }
-        for group in &plan.groups {
-            let Some(set) = plan.standbys(group) else { continue };
-            if set.index >= former.sets.len() || !former.groups.contains(group) {
-                let commands = set.machines.iter().flat_map(|machine| add_replica(group, machine, true));
-                let purpose = format!(
-                    "add the standbys of {}. If addReplica times out, the copy continues",
-                    group.name
-                );
-                self.administer(&purpose, commands);
-            }
+    }
+
+    /// Follows the installation, in which the standbys of a removed Raft group ask its voters whether it is drained.
+    fn stop_leaving_machines(&mut self) {
+        let Self { plan, tasks, script, .. } = self;
+        for task in &tasks.open {
+            let Task::RemoveGroup { group, hosts } = task else { continue };
+            let leaving = hosts.iter().filter(|host| plan.set_of(host).is_none() && !tasks.is_retired(host));
+            let stop = [
+                "systemctl disable --now mqbroker",
+                "if [ -e /etc/keepalived/trireme-interface.conf ]; then systemctl disable --now keepalived; fi",
+            ];
+            script.on(&Vec::from_iter(leaving.map(String::as_str)), &format!("stop {group}"), stop);
         }
     }
 
-    /// Gives the running replicas the settings that name other machines.
-    fn settings(&mut self, former: &Plan) {
-        let plan = self.plan;
-        for (old, set) in former.sets.iter().zip(&plan.sets) {
-            let mut updates = Vec::new();
-            let mut edits = Vec::new();
-            for group in former.groups_on(old) {
-                let update =
-                    |key: &str, value: &str| on_each(set, &update_setting("$host", group, key, value));
-                if plan.name_servers() != former.name_servers() {
-                    updates.push(update("namesrvAddr", &plan.name_servers()));
-                }
-                let peers = plan.peers(set, group);
-                let leader = plan.preferred_leader(set, group).number;
-                if leader != former.preferred_leader(old, group).number {
-                    // A broker refuses either setting alone, because its preferred leader must be among its peers.
-                    edits.push(format!(
-                        "sed -i -e '/^dLegerPeers=/s/=.*/={peers}/' -e '/^preferredLeaderIds=/s/=.*/=n{leader}/' /etc/trireme/{}.conf",
-                        group.file_name()
-                    ));
-                } else if peers != former.peers(old, group) {
-                    updates.push(update("dLegerPeers", &peers));
-                }
-            }
-            self.administer("update the running replicas", updates);
-            if !edits.is_empty() {
-                let kept = joined(set.hosts().filter(|host| old.hosts().any(|known| known == *host)), ", ");
-                self.run(
-                    &format!("On {kept}, one machine after the other, replace the preferred leader"),
-                    edits.into_iter().chain(restart("mqbroker", &former.ports(old))),
-                );
-            }
-        }
+    fn start(&mut self, set: &MachineSet) {
+        let name_server = if set.has_name_servers() { " mqnamesrv" } else { "" };
+        let keepalived = if set.virtual_ip().is_some() { " keepalived" } else { "" };
+        let enable = format!("systemctl enable --now{name_server} mqbroker{keepalived}");
+        let (new, known): (Vec<&str>, Vec<&str>) =
+            set.hosts().partition(|host| self.tasks.has(&Task::Start((*host).to_owned())));
+        // A machine may have been replaced under its name. A service that the operator has stopped stays stopped.
+        let if_new = format!("systemctl is-enabled mqbroker > /dev/null || {enable}");
+        self.script.on(&known, "start the services if the machine is new", [if_new]);
+        self.script.on(&new, "start the services", [enable]);
     }
 
-    /// A new address and a reload of HAProxy both disconnect clients, so remoting clients use the leaders meanwhile.
-    fn addresses(&mut self, former: &Plan, changed: &[String]) {
-        let plan = self.plan;
-        let mut balancers = plan.balancers();
-        balancers.retain(|(host, directory)| {
-            former.sets_behind(host).next().is_none() || changed.contains(&format!("{directory}/haproxy.cfg"))
-        });
-        let mut withdraw = Vec::new();
-        let mut publish = Vec::new();
-        for (old, set) in former.sets.iter().zip(&plan.sets) {
-            if old.address == set.address
-                && balancers.iter().all(|(host, _)| set.load_balancer() != Some(host))
+    fn change_members(&mut self, group: &Group) {
+        let Self { plan, tasks, script, .. } = self;
+        let Group { name, port, raft_port, .. } = group;
+        let joins = |host: &str| tasks.has(&Task::Join { group: name.clone(), host: host.to_owned() });
+        let voters = plan.voters(group);
+        let voter = voters.hosts().find(|host| !joins(host)).unwrap_or(&voters.machines[0].host);
+        // No leader has registered at a new name server yet, and mqadmin asks the first one that responds.
+        let known = plan.main_set().hosts().filter(|host| !tasks.is_joining(host));
+        let known = joined(known.map(|host| format!("{host}:9876")), ";");
+        let option = if plan.name_servers().starts_with(&known) {
+            String::new()
+        } else {
+            format!(" -n {}", quoted(&known))
+        };
+        let mut commands = Vec::new();
+        for set in plan.sets_of(group) {
+            for Machine { host, number } in set.machines.iter().filter(|machine| joins(&machine.host)) {
+                let standby = if plan.is_standby(set) { " --standby" } else { "" };
+                // addReplica gives up after eight seconds, but the copy continues.
+                commands.push(format!(
+                    "is_member n{number} || mqadmin addReplica{standby} -b {name} -i n{number} -a {host}:{raft_port}{option} || is_member n{number}\n\
+                     mqadmin waitForReplica -b {host}:{port}"
+                ));
+            }
+        }
+        for task in &tasks.open {
+            if let Task::Retire { group, number, .. } = task
+                && group == name
             {
-                continue;
-            }
-            for group in former.groups_on(old) {
-                let set_to =
-                    |value: &str| on_each(set, &update_setting("$host", group, "raftGroupAddress", value));
-                withdraw.extend((old.address.is_some() && !plan.is_standby(set)).then(|| set_to("")));
-                publish.push(set_to(&set.group_address(group)));
+                // The first request spares a replica that has just rejoined with another store.
+                commands.push(format!(
+                    "while is_member n{number}; do mqadmin removeReplica -b {name} -i n{number}{option}; done"
+                ));
             }
         }
+        if !commands.is_empty() {
+            // A new Raft group needs a moment to register, and to take the group version that has standbys.
+            let begin = format!(
+                "mqadmin waitForReplica -b {voter}:{port}\nsleep 5\n\
+                 is_member() {{ members=$(mqadmin raftStatus -b {voter}:{port}) || exit; grep -q \"^$1 \" <<< \"$members\"; }}"
+            );
+            script.on(
+                &[voter],
+                &format!("change the members of {name}"),
+                [begin].into_iter().chain(commands),
+            );
+        }
+    }
+
+    fn restart(&mut self) {
+        let has_new_mode = self.tasks.has(&Task::TlsMode);
+        if has_new_mode || self.tasks.has(&Task::Password("admin".to_owned())) {
+            let sets = self.plan.sets.iter().filter(|set| set.has_name_servers());
+            let hosts = Vec::from_iter(sets.flat_map(MachineSet::hosts));
+            self.script.on(&hosts, "restart the name server", ["systemctl try-restart mqnamesrv", "sleep 5"]);
+        }
+        let hosts = if has_new_mode { self.hosts.clone() } else { self.hosts_with(Task::Regroup) };
+        self.script.on(&hosts, "restart mqbroker", ["~/HOST/restart"]);
+    }
+
+    /// Gives the replicas the settings that name other machines.
+    fn settings(&mut self) {
+        self.script.on(&self.hosts, "wait for the replicas", ["mqadmin waitForReplica"]);
+        let name_servers = self.plan.name_servers();
+        let updates = self.updates(Task::NameServers, "namesrvAddr", |_, _| Some(name_servers.clone()));
+        self.administer("give the replicas the new name servers", updates);
+        self.script.on(
+            &self.hosts_with(Task::Members),
+            "record the new members",
+            ["~/HOST/install --members"],
+        );
+        let title = "restart mqbroker with the new preferred leader";
+        self.script.on(
+            &self.hosts_with(Task::PreferredLeader),
+            title,
+            ["~/HOST/restart", "mqadmin waitForReplica"],
+        );
+    }
+
+    /// The commands that change a setting of each replica, on the sets of machines that have this task.
+    fn updates(
+        &self,
+        task: fn(String) -> Task,
+        key: &str,
+        value: impl Fn(&MachineSet, &Group) -> Option<String>,
+    ) -> Vec<String> {
+        let hosts = self.hosts_with(task);
+        let mut commands = Vec::new();
+        for set in self.plan.sets.iter().filter(|set| set.hosts().any(|host| hosts.contains(&host))) {
+            commands.extend(self.plan.groups_on(set).filter_map(|group| {
+                Some(format!(
+                    "for host in {}; do mqadmin updateBrokerConfig -b $host:{} -k {key} -v {}; done",
+                    joined(set.hosts(), " "),
+                    group.port,
+                    quoted(&value(set, group)?)
+                ))
+            }));
+        }
+        commands
+    }
+
+    /// A new address and a restart of HAProxy both disconnect clients, so remoting clients use the leaders meanwhile.
+    fn addresses(&mut self) {
+        let plan = self.plan;
+        let mut withdraw = self
+            .updates(Task::Reroute, "raftGroupAddress", |set, _| (!plan.is_standby(set)).then(String::new));
         if !withdraw.is_empty() {
             withdraw.push("sleep 35".to_owned());
         }
         self.administer("route remoting clients directly to the leaders", withdraw);
-        for (host, directory) in balancers {
-            self.balancer(host, &directory);
-        }
-        for (old, set) in former.sets.iter().zip(&plan.sets).filter(|(_, set)| set.virtual_ip().is_some()) {
-            let verb = if old.virtual_ip().is_some() { "reload" } else { "enable --now" };
-            if set.hosts().all(|host| changed.contains(&format!("{host}/etc/keepalived/keepalived.conf"))) {
-                let title = format!("On {}, give keepalived its file", joined(set.hosts(), ", "));
-                self.run(&title, [format!("systemctl {verb} keepalived")]);
+        for (host, directory) in plan.balancers() {
+            let routes = plan.sets_behind(host).map(|set| {
+                format!(
+                    "{} and 8081 through to {}",
+                    plan.ports(set).replace(' ', ", "),
+                    joined(set.hosts(), ", ")
+                )
+            });
+            let otherwise = format!(
+                "A cloud's balancer must pass the TCP ports {}.\n\
+                 Its health check is GET /readyz on each port, over plain HTTP, every 5 s. docs/deploy/balancer.md has the settings.",
+                joined(routes, ",\nand ")
+            );
+            if self.tasks.has(&Task::Balancer(host.to_owned())) {
+                self.script.balancer(host, &directory, &otherwise);
             }
         }
+        let reload = ["systemctl try-reload-or-restart keepalived"];
+        self.script.on(&self.hosts_with_changed("etc/keepalived/"), "give keepalived its files", reload);
+        let publish =
+            self.updates(Task::Reroute, "raftGroupAddress", |set, group| Some(set.group_address(group)));
         self.administer("route remoting clients through the address", publish);
-        for (old, set) in former.sets.iter().zip(&plan.sets) {
-            let Some((ip, balancer)) = old.virtual_ip().zip(set.load_balancer()) else { continue };
-            self.say(&format!("Move the gRPC clients of {ip} to {balancer}:8081."));
-            let title =
-                format!("On {}, when they have moved, give up the virtual IP", joined(set.hosts(), ", "));
-            self.run(&title, ["systemctl disable --now keepalived".to_owned()]);
+        for set in &plan.sets {
+            let hosts = Vec::from_iter(
+                set.hosts().filter(|host| self.tasks.has(&Task::GiveUpVirtualIp((*host).to_owned()))),
+            );
+            if let Some(balancer) = set.load_balancer().filter(|_| !hosts.is_empty()) {
+                let text = format!("Move the gRPC clients of the virtual IP to {balancer}:8081.");
+                self.script.by_hand("move the gRPC clients", &text);
+                self.script.on(&hosts, "give up the virtual IP", ["systemctl disable --now keepalived"]);
+            }
         }
     }
 
-    fn open_groups(&mut self, former: &Plan) {
-        let added = &self.plan.groups[former.groups.len()..];
-        self.administer(
-            "copy the users, topics and consumer groups to each new Raft group, and open it to producers",
-            added.iter().map(|group| format!("mqadmin addBroker -b {} --keepOrder", group.name)),
-        );
+    fn finish(&mut self, added: &[&Group]) {
+        if self.tasks.has(&Task::Found) {
+            self.script.here("create the user and the topic of the examples", "admin/create-example");
+        }
+        for Group { name, .. } in added {
+            let commands = [
+                format!("mqadmin updateBrokerConfig -b {name} -k brokerPermission -v 4"),
+                format!("mqadmin addBroker -b {name} --keepOrder"),
+            ];
+            self.administer(
+                &format!("copy the users, topics and consumer groups to {name}, and open it"),
+                commands,
+            );
+        }
+        let restart = ["systemctl try-restart mqconsole"];
+        self.script.on(&self.hosts_with_changed("console/"), "restart the console if it runs", restart);
+        if self.tasks.has(&Task::StartConsole) {
+            self.administer("start the console", ["systemctl enable --now mqconsole".to_owned()]);
+        }
     }
-}
 
-fn enable(set: &MachineSet) -> String {
-    let name_server = if set.has_name_servers() { " mqnamesrv" } else { "" };
-    let keepalived = if set.virtual_ip().is_some() { " keepalived" } else { "" };
-    format!("systemctl enable --now{name_server} mqbroker{keepalived}")
-}
-
-fn restart(services: &str, ports: &str) -> [String; 2] {
-    [
-        format!("systemctl restart {services}"),
-        format!("for port in {ports}; do mqadmin waitForReplica -b HOST:$port; done"),
-    ]
-}
-
-fn add_replica(group: &Group, machine: &Machine, is_standby: bool) -> [String; 2] {
-    let Group { name, port, raft_port, .. } = group;
-    let Machine { host, number } = machine;
-    let standby = if is_standby { " --standby" } else { "" };
-    [
-        format!("mqadmin addReplica{standby} -b {name} -i n{number} -a {host}:{raft_port}"),
-        format!("mqadmin waitForReplica -b {host}:{port}"),
-    ]
-}
-
-fn update_setting(host: &str, group: &Group, key: &str, value: &str) -> String {
-    format!("mqadmin updateBrokerConfig -b {host}:{} -k {key} -v {}", group.port, quoted(value))
-}
-
-fn on_each(set: &MachineSet, command: &str) -> String {
-    format!("for host in {}; do {command}; done", joined(set.hosts(), " "))
+    fn notes(&mut self) {
+        let Self { plan, tasks, script, .. } = self;
+        let out = script.out.clone();
+        let give =
+            format!("Give {out}/application/ca.pem to every application, administrator and Prometheus");
+        let mut seen = BTreeSet::new();
+        for task in &tasks.open {
+            let note = match task {
+                Task::Found => format!(
+                    "Check the cluster with: ROCKETMQ_HOME={out}/admin mqadmin doctor\n\
+                     Applications need {out}/application, and Prometheus needs {out}/monitoring.\n\
+                     To bring RocketMQ's messages along, import them before you start a service: see docs/deploy/move-in.md."
+                ),
+                Task::Start(host) if plan.set_of(host).is_some_and(|set| set.address.is_none()) => {
+                    "This cluster has neither --virtual-ip nor --load-balancer. When a leader fails, remoting clients pause for up to 33 s.\n\
+                     A gRPC client with one endpoint waits until the machine of that endpoint is back."
+                        .to_owned()
+                }
+                Task::Retire { host, .. } if plan.set_of(host).is_none() => {
+                    format!("Keep {host} switched off, and delete {out}/{host}.")
+                }
+                Task::RemoveGroup { group, .. } => format!(
+                    "The stores of {group} stay in {}/{}. Delete them when you need none of their messages.",
+                    plan.data_directory,
+                    file_name_of(group)
+                ),
+                Task::Authority(AuthorityChange::TrustBoth) => format!(
+                    "The certificate authority changes, which takes up to three runs. This run only adds the new authority to ca.pem.\n\
+                     {give}.\nRepeat initCluster only when all of them use that file: the next run locks the others out."
+                ),
+                Task::Authority(AuthorityChange::NewCertificates) => {
+                    "When every machine has these files, repeat initCluster, which removes the former authority.".to_owned()
+                }
+                Task::Authority(AuthorityChange::Complete) => format!("ca.pem is now your own file. {give}."),
+                Task::StartConsole => format!(
+                    "Sign in at https://{}:8088 as operator, with the password in {out}/secrets/passwords.properties.",
+                    plan.main_host()
+                ),
+                Task::Changed(path) if path == "application/env" => format!("Give applications the new {out}/{path}."),
+                Task::Changed(path) if path.starts_with("admin/conf/") => format!("Replace any copies of {out}/admin."),
+                Task::Changed(path) if path.starts_with("monitoring/") => {
+                    format!("Give Prometheus the new files in {out}/monitoring.")
+                }
+                _ => continue,
+            };
+            if seen.insert(note.clone()) {
+                script.note(&note);
+            }
+        }
+        script.note(&format!("Make a new safe copy of {out}, and keep {out}/secrets off the servers."));
+    }
 }

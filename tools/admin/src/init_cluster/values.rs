@@ -7,7 +7,8 @@ use std::net::Ipv4Addr;
 use anyhow::{bail, ensure};
 
 /// The directories beside those of the hosts.
-const RESERVED: [&str; 5] = ["admin", "application", "load-balancer", "secrets", "cluster.properties"];
+const RESERVED: [&str; 6] =
+    ["admin", "application", "apply", "load-balancer", "secrets", "cluster.properties"];
 /// The broker's unit hides these directories, or a reboot empties them.
 const NO_DATA_IN: [&str; 6] = ["/home", "/root", "/tmp", "/var/tmp", "/run", "/dev"];
 /// A broker has a topic with its own name, and one with the cluster's name after a prefix. Topic names have at most 127 bytes.

@@ -30,6 +30,7 @@ pub(crate) const COMMAND: Command = Command {
     options: &[
         BROKER,
         DRY_RUN,
+        Opt::flag("", "check", "fail unless it is closed already, and nothing waits"),
         Opt::value("", "ignoreGroups", "give up the lag of these groups, separated by commas"),
         Opt::flag(
             "",
@@ -76,6 +77,13 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let mut drain = Drain { session, name: broker.broker_name.clone(), ignored, neighbours };
     let Count { counted, left } = drain.count(&broker).await?;
     let (name, closed) = (&broker.broker_name, counted.permission & !perm::WRITE);
+    if given.has("check") {
+        let open = perm::is_writable(counted.permission).then(|| "it takes sends".to_owned());
+        let reasons = joined(open.into_iter().chain(shortened(&left)));
+        ensure!(reasons.is_empty(), "{name} is not drained ({reasons}): run mqadmin drainBroker -b {name}");
+        drain.wait(out, quiet, give_up).await?;
+        return say(out, format!("{name} is drained."));
+    }
     say(out, format!("Plan for {name}:"))?;
     say(
         out,

@@ -11,9 +11,14 @@ use tempfile::TempDir;
 
 use crate::terminal::{Ended, Terminal, eventually};
 
+#[path = "init_cluster_apply.rs"]
+mod apply;
 #[path = "init_cluster_growth.rs"]
 mod growth;
+#[path = "init_cluster_install.rs"]
+mod install;
 
+const BROKER_A: &str = "mq0/etc/trireme/broker-a.conf";
 const HOSTS: &str = "--hosts mq0,mq1,mq2";
 
 /// The home directory of an administrator, who keeps the files in `cluster`.
@@ -87,6 +92,45 @@ impl Workstation {
             }
         }
         own
+    }
+
+    /// Each archive has the directories `virtual-ip` and `load-balancer`. Their keys and passwords protect nothing.
+    fn of_release(release: &str, directory: &str) -> Self {
+        let workstation = Self::empty();
+        let home = workstation.0.path();
+        let archive: &[u8] = match release {
+            "0.6.0" => include_bytes!("init_cluster_0.6.0.tar.gz"),
+            _ => include_bytes!("init_cluster_0.7.0.tar.gz"),
+        };
+        fs::write(home.join("archive"), archive).unwrap();
+        assert!(Command::new("tar").args(["-xzf", "archive"]).current_dir(home).status().unwrap().success());
+        fs::rename(home.join(directory), home.join("cluster")).unwrap();
+        workstation
+    }
+
+    fn edit(&self, name: &str, from: &str, to: &str) -> String {
+        let text = self.read(name).replace(from, to);
+        assert_ne!(text, self.read(name));
+        fs::write(self.path(name), &text).unwrap();
+        text
+    }
+
+    fn assert_settings(&self, name: &str, expected: &[(&str, &str)]) {
+        for (key, value) in expected {
+            assert_eq!(self.settings(name).get(key).map(str::trim), Some(*value), "{name}: {key}");
+        }
+    }
+
+    fn assert_needs_merge(&self, options: &str, name: &str) {
+        let ended = self.run(&format!("initCluster --out cluster {options}"));
+        assert!(ended.code == 1 && ended.errors.contains(&format!("{name}.new")), "{ended:?}");
+    }
+}
+
+fn assert_in_order(text: &str, parts: &[&str]) {
+    let mut rest = text;
+    for part in parts {
+        rest = rest.split_once(part).unwrap_or_else(|| panic!("{part} is missing or too early in {text}")).1;
     }
 }
 
@@ -197,11 +241,12 @@ fn a_second_run_changes_only_the_certificates() {
     let options = format!("{HOSTS} --virtual-ip 10.0.0.9");
     let workstation = Workstation::with_cluster(&options);
     fs::write(workstation.path("mq0/etc/trireme/broker-a.conf"), "edited").unwrap();
+    workstation.init("");
     for options in ["", &options, "--hosts mq2,mq0,mq1"] {
         let before = workstation.files();
         fs::remove_dir_all(workstation.path("mq1/etc/trireme")).unwrap();
         assert_eq!(workstation.init(options).errors, "");
-        for (name, text) in before {
+        for (name, text) in before.into_iter().filter(|(name, _)| name != "apply" && name != ".tasks") {
             assert_eq!(workstation.read(&name) != text, name.ends_with("server.pem"), "{name}");
         }
     }
@@ -230,6 +275,7 @@ fn a_second_run_corrects_how_clients_connect_and_keeps_the_passwords() {
     let file = "mq0/etc/trireme/broker-a.conf";
     let expected = workstation.read(file).replace("10.0.0.9", "10.0.0.8");
     assert!(workstation.init("--virtual-ip 10.0.0.8 --allow-plain-clients").out.contains("restart"));
+    workstation.finish();
     assert!(!workstation.init("").out.contains("restart"));
     assert_eq!(workstation.read(file), expected);
     assert!(workstation.read("mq0/etc/rocketmq/tls.properties").contains("mode=permissive"));

@@ -1,59 +1,26 @@
-//! Later runs of `initCluster` change a cluster, also one that release 0.6.0 wrote.
+//! Later runs of `initCluster` change a cluster, also one that an earlier release wrote.
 
 use std::fs;
 use std::process::Command;
 
-use super::{HOSTS, Workstation};
+use super::{BROKER_A, HOSTS, Workstation, assert_in_order};
 
-const BROKER_A: &str = "mq0/etc/trireme/broker-a.conf";
 const SECOND_SITE: &str = "--standby-hosts s0,s1,s2 --virtual-ip 10.1.0.9";
 
 impl Workstation {
     fn with_virtual_ip() -> Self {
         Self::with_cluster(&format!("{HOSTS} --virtual-ip 10.0.0.9"))
     }
-
-    /// The archive has the directories `virtual-ip` and `load-balancer`. Their keys and passwords protect nothing.
-    fn of_release_0_6(directory: &str) -> Self {
-        let workstation = Self::empty();
-        let home = workstation.0.path();
-        fs::write(home.join("archive"), include_bytes!("init_cluster_0.6.0.tar.gz")).unwrap();
-        assert!(Command::new("tar").args(["-xzf", "archive"]).current_dir(home).status().unwrap().success());
-        fs::rename(home.join(directory), home.join("cluster")).unwrap();
-        workstation
-    }
-
-    fn edit(&self, name: &str, from: &str, to: &str) -> String {
-        let text = self.read(name).replace(from, to);
-        assert_ne!(text, self.read(name));
-        fs::write(self.path(name), &text).unwrap();
-        text
-    }
-
-    fn assert_settings(&self, name: &str, expected: &[(&str, &str)]) {
-        for (key, value) in expected {
-            assert_eq!(self.settings(name).get(key), Some(*value), "{name}: {key}");
-        }
-    }
-
-    fn assert_needs_merge(&self, options: &str, name: &str) {
-        let ended = self.run(&format!("initCluster --out cluster {options}"));
-        assert!(ended.code == 1 && ended.errors.contains(&format!("{name}.new")), "{ended:?}");
-    }
-}
-
-fn assert_in_order(text: &str, parts: &[&str]) {
-    let mut rest = text;
-    for part in parts {
-        rest = rest.split_once(part).unwrap_or_else(|| panic!("{part} is missing or too early in {text}")).1;
-    }
 }
 
 #[test]
-fn a_directory_of_release_0_6_gets_todays_files_and_grows_with_the_same_secrets() {
-    for directory in ["virtual-ip", "load-balancer"] {
+fn a_directory_of_an_earlier_release_gets_todays_files_and_grows_with_the_same_secrets() {
+    for (release, directory) in ["0.6.0", "0.7.0"]
+        .into_iter()
+        .flat_map(|release| [(release, "virtual-ip"), (release, "load-balancer")])
+    {
         for options in ["", "--groups 3", "--load-balancer lb2", SECOND_SITE] {
-            let workstation = Workstation::of_release_0_6(directory);
+            let workstation = Workstation::of_release(release, directory);
             let before = workstation.files();
             workstation.init(options);
             for (name, text) in
@@ -61,11 +28,16 @@ fn a_directory_of_release_0_6_gets_todays_files_and_grows_with_the_same_secrets(
             {
                 assert!(workstation.read(name).starts_with(text), "{name}");
             }
-            assert_eq!(workstation.read("mq0/.0.6.0/etc/trireme/broker-a.conf"), before[BROKER_A]);
+            assert!(
+                release != "0.6.0"
+                    || workstation.read("mq0/.0.6.0/etc/trireme/broker-a.conf") == before[BROKER_A]
+            );
 
             let mut updated = workstation.files();
             updated.retain(|name, _| {
-                !["secrets", "cluster.", ".0.6.0", "server."].iter().any(|part| name.contains(part))
+                !["secrets", "cluster.", "/.", ".tasks", "apply", "server."]
+                    .iter()
+                    .any(|part| name.contains(part))
             });
             updated.keys().for_each(|name| fs::remove_file(workstation.path(name)).unwrap());
             workstation.init("");
@@ -79,12 +51,12 @@ fn a_directory_of_release_0_6_gets_todays_files_and_grows_with_the_same_secrets(
 #[test]
 fn edits_in_a_directory_of_release_0_6_are_kept() {
     for (from, to) in [("Time=72", "Time=96"), ("Port=5557", "Port=7000"), ("preferredLeaderIds=n0\n", "")] {
-        let workstation = Workstation::of_release_0_6("virtual-ip");
+        let workstation = Workstation::of_release("0.6.0", "virtual-ip");
         let edited = workstation.edit(BROKER_A, from, to);
         workstation.init("");
         assert_eq!(workstation.read(BROKER_A), edited);
     }
-    let workstation = Workstation::of_release_0_6("virtual-ip");
+    let workstation = Workstation::of_release("0.6.0", "virtual-ip");
     let outdated = "mq1/etc/keepalived/keepalived.conf";
     let edited = workstation.edit(outdated, "router_id 50", "router_id 7");
     workstation.assert_needs_merge("", outdated);
@@ -93,7 +65,7 @@ fn edits_in_a_directory_of_release_0_6_are_kept() {
 
 #[test]
 fn new_keys_are_p_256_also_under_a_p_384_authority() {
-    let workstation = Workstation::of_release_0_6("virtual-ip");
+    let workstation = Workstation::of_release("0.6.0", "virtual-ip");
     workstation.init(SECOND_SITE);
     let algorithm = |pem: String| rcgen::KeyPair::from_pem(&pem).unwrap().algorithm();
     assert_eq!(algorithm(workstation.read("secrets/ca.key")), &rcgen::PKCS_ECDSA_P384_SHA384);
@@ -106,19 +78,20 @@ fn new_keys_are_p_256_also_under_a_p_384_authority() {
 }
 
 #[test]
-fn a_change_of_an_edited_file_fails_every_run_until_it_is_merged() {
+fn a_change_of_an_edited_key_fails_every_run_until_it_is_merged() {
     let workstation = Workstation::with_cluster(HOSTS);
-    let edited = workstation.edit(BROKER_A, "Time=72", "Time=96");
+    let edited = workstation.edit(BROKER_A, "Address=", "Address=mine:1");
     let beside = format!("{BROKER_A}.new");
     for options in ["--virtual-ip 10.0.0.9", ""] {
         workstation.assert_needs_merge(options, BROKER_A);
         assert_eq!(workstation.read(BROKER_A), edited);
         workstation.assert_settings(&beside, &[("raftGroupAddress", "10.0.0.9:10911")]);
     }
-    let merged = workstation.edit(BROKER_A, "Address=", "Address=10.0.0.9:10911");
+    let merged = workstation.edit(BROKER_A, "mine:1", "chosen:1");
     fs::remove_file(workstation.path(&beside)).unwrap();
     let step = "raftGroupAddress -v 10.0.0.9:10911";
     assert_eq!(workstation.init("--virtual-ip 10.0.0.9").out.matches(step).count(), 1);
+    workstation.finish();
     assert!(!workstation.init("").out.contains(step));
     assert_eq!(workstation.read(BROKER_A), merged);
 }
@@ -136,29 +109,59 @@ fn a_changed_password_reaches_every_file() {
 }
 
 #[test]
-fn the_steps_after_a_merge_still_warn_of_a_new_password() {
-    let workstation = Workstation::with_cluster(HOSTS);
-    let passwords = workstation.settings("secrets/passwords.properties");
-    workstation.edit(BROKER_A, "Time=72", "Time=96");
-    workstation.edit("secrets/passwords.properties", passwords.get("broker").unwrap(), "another");
-    workstation.assert_needs_merge("", BROKER_A);
-    fs::rename(workstation.path(&format!("{BROKER_A}.new")), workstation.path(BROKER_A)).unwrap();
-    assert_in_order(&workstation.init("").out, &["steps again", "keys.md", "/install"]);
+fn a_new_password_merges_with_an_edit_of_another_key() {
+    let earlier = ["0.6.0", "0.7.0"].map(|release| Workstation::of_release(release, "virtual-ip"));
+    for workstation in earlier.into_iter().chain([Workstation::with_cluster(HOSTS)]) {
+        let former = workstation.settings("secrets/passwords.properties").remove("admin").unwrap();
+        let edited = workstation.edit(BROKER_A, "Time=72", "Time=96");
+        workstation.edit("secrets/passwords.properties", &former, "another");
+        workstation.init("");
+        assert_eq!(workstation.read(BROKER_A), edited.replace(&former, "another"));
+    }
+}
+
+#[test]
+fn a_removed_group_leaves_the_others_their_ports_and_its_store_to_no_new_group() {
+    let workstation = Workstation::with_cluster(&format!("{HOSTS} --groups 3"));
+    workstation.init("--group-hosts a,b,c");
+    workstation.init("--group-hosts d,e,f");
+    workstation.finish();
+    for _ in 0..2 {
+        let steps = workstation.init("--remove-group broker-b").out;
+        assert_in_order(&steps, &["drainBroker -b broker-b --check", "/install", "/restart"]);
+    }
+    assert!(!workstation.read("mq0/etc/default/mqbroker").contains("broker-b"));
+    assert_in_order(
+        &workstation.init("--remove-group broker-d").out,
+        &["broker-d --check", "On a, b, c", "disable"],
+    );
+    workstation.init("--groups 3");
+    for (host, letter, port) in [("mq0", 'c', "10931"), ("d", 'e', "10951"), ("mq0", 'f', "10961")] {
+        workstation
+            .assert_settings(&format!("{host}/etc/trireme/broker-{letter}.conf"), &[("listenPort", port)]);
+    }
+    workstation.init("--remove-group broker-a");
+    workstation.init("--remove-group broker-f");
+    workstation.assert_refused("--remove-group broker-c", "last Raft group");
+    workstation.assert_refused("--remove-group broker-x", "no Raft group");
+    assert!(!workstation.init("--broker-names broker-c,broker-b").out.contains("drainBroker -b broker-b"));
+    workstation.assert_settings("mq0/etc/trireme/broker-b.conf", &[("listenPort", "10921")]);
 }
 
 #[test]
 fn a_password_can_change_in_the_first_run_after_release_0_6() {
     for user in ["admin", "broker"] {
-        let workstation = Workstation::of_release_0_6("virtual-ip");
+        let workstation = Workstation::of_release("0.6.0", "virtual-ip");
         let passwords = workstation.settings("secrets/passwords.properties");
         let former = passwords.get(user).unwrap();
         workstation.edit("secrets/passwords.properties", former, "another");
-        assert_in_order(&workstation.init("").out, &["keys.md", "/install", "enable --now mqconsole"]);
+        assert_in_order(&workstation.init("").out, &["--password", "/install", "enable --now mqconsole"]);
         for (name, text) in workstation.files() {
             assert!(!text.contains(former) || name.contains(".0.6.0"), "{name}");
         }
+        workstation.finish();
         let renewal = workstation.init("").out;
-        assert!(!renewal.contains("keys.md") && !renewal.contains("mqconsole"), "{renewal}");
+        assert!(!renewal.contains("--password") && !renewal.contains("mqconsole"), "{renewal}");
     }
 }
 
@@ -192,6 +195,7 @@ fn a_new_raft_group_leaves_the_present_one_alone_and_opens_last() {
         let before = unchanged();
         let steps = workstation.init(options).out;
         assert_in_order(&steps, &["/install", "systemctl", "brokerPermission -v 4", "addBroker -b broker-b"]);
+        workstation.finish();
         assert!(!workstation.init(options).out.contains("addBroker"), "a repeated run adds nothing");
         assert_eq!(unchanged(), before);
         let file = format!("{host}/etc/trireme/broker-b.conf");
@@ -232,6 +236,7 @@ fn voters_list_only_their_site_and_standbys_have_their_own_address() {
         workstation.init("--groups 2").out.contains("addReplica --standby -b broker-b -i n3 -a s0:40921")
     );
 
+    workstation.finish();
     assert!(!workstation.init("--standby-hosts mq0,mq1,mq2").out.contains("addReplica"));
     workstation.assert_settings(standby, &[("dLegerPeers", second), address]);
     workstation.assert_settings(BROKER_A, &[("dLegerPeers", &format!("{second};{first}"))]);
@@ -240,24 +245,17 @@ fn voters_list_only_their_site_and_standbys_have_their_own_address() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn the_steps_replace_a_preferred_leader_and_its_peer_entry_together() {
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --groups 2"));
     let name = "mq0/etc/trireme/broker-b.conf";
-    fs::copy(workstation.path(name), workstation.path("broker-b.conf")).unwrap();
     let steps = workstation.init("--hosts mq0,mq3,mq2").out;
     assert_in_order(
         &steps,
-        &["removeReplica -b broker-b", ":10911 -k dLegerPeers", "On mq0, mq2,", "restart mqbroker"],
-    );
-    assert!(!steps.contains(":10921 -k dLegerPeers"), "{steps}");
-    let edit = steps.lines().find(|line| line.contains("sed -i")).unwrap().replace("/etc/trireme/", "");
-    assert!(
-        Command::new("sh").args(["-c", &edit]).current_dir(workstation.path("")).status().unwrap().success()
+        &["removeReplica -b broker-b", "install --members", "On mq0, mq2,", "restart mqbroker"],
     );
     let expected = [("dLegerPeers", "n0-mq0:40921;n3-mq3:40921;n2-mq2:40921"), ("preferredLeaderIds", "n3")];
-    workstation.assert_settings("broker-b.conf", &expected);
     workstation.assert_settings(name, &expected);
+    workstation.finish();
     assert!(!workstation.init("--hosts mq0,mq3,mq4").out.contains("restart mqbroker"));
 }
 
@@ -335,7 +333,10 @@ fn a_balancer_replaces_the_virtual_ip_and_plain_clients_can_be_refused_again() {
     assert_in_order(&steps, &["raftGroupAddress -v ''", "restart haproxy", "disable --now keepalived"]);
     workstation.assert_settings(BROKER_A, &[("raftGroupAddress", "lb:10911")]);
     assert!(workstation.files().keys().all(|name| !name.contains("keepalived")));
-    assert!(workstation.init("--allow-plain-clients=false").out.contains("restart mqnamesrv mqbroker"));
+    assert_in_order(
+        &workstation.init("--allow-plain-clients=false").out,
+        &["restart mqnamesrv", "restart mqbroker"],
+    );
     workstation.assert_settings("mq0/etc/rocketmq/tls.properties", &[("tls.server.mode", "enforcing")]);
 }
 
@@ -355,6 +356,7 @@ fn a_new_authority_is_trusted_before_its_certificates_are_used_and_a_renewal_tak
             assert_eq!(workstation.read(name), *trusted);
         }
     }
+    workstation.finish();
     company.init("");
     workstation.take_certificates_of(&company);
     assert!(!workstation.init("--certificates own").out.contains("ca.pem"));

@@ -266,3 +266,15 @@ fn an_added_broker_name_gets_no_ordered_topic_if_the_order_is_to_be_kept() {
     let rest = terminal.succeed("addBroker b --dryRun", b"");
     assert!(rest.contains("1 topic: shipments") && rest.contains("can break their order"), "{rest}");
 }
+
+#[test]
+fn the_check_of_a_drain_closes_no_broker() {
+    let terminal = Terminal::start(&["a", "b"], &[]);
+    let check = "drainBroker -b b --check --quietTime 0";
+    for _ in 0..2 {
+        let ended = terminal.run(check, b"");
+        assert!(ended.code == 1 && ended.errors.contains("it takes sends"), "{ended:?}");
+    }
+    terminal.succeed("drainBroker -b b --quietTime 0", b"");
+    assert!(terminal.succeed(check, b"").ends_with("b is drained.\n"));
+}

@@ -32,6 +32,15 @@ pub async fn group(name_servers: usize, change: impl FnOnce(&mut [Start])) -> (C
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_may_stop_only_while_the_others_are_a_majority() {
+    let (mut cluster, _) = group(1, |_| {}).await;
+    let check = format!("waitForReplica {} --others", cluster.address(0));
+    cluster.run(&check).await;
+    cluster.brokers.pop().unwrap().stop().await.unwrap();
+    assert_eq!(cluster.mqadmin(&format!("{check} -t 0")).await.0, ExitCode::FAILURE);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_under_load_causes_nothing_above_a_note() {
     let (mut cluster, starts) = group(2, |_| {}).await;
     cluster.patience = 20;

@@ -1,0 +1,153 @@
+//! Merges a new text into a file that may have been edited. `update` does that in the directory, and `stage` on a machine.
+//!
+//! Always true: no edit is lost, and no changed setting is left out silently. In a properties file, only two new values for one
+//! key conflict. Any other file conflicts if both sides have changed it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::ensure;
+use daemon::{Properties, text_of_file};
+use data_encoding::HEXLOWER;
+use ring::digest::{SHA256, digest};
+
+use super::plan::joined;
+
+/// What conflicts in a file that has no keys.
+const WHOLE_TEXT: &str = "its text";
+
+/// The text from which both sides have started. A merge only compares with it, so checksums are enough.
+#[derive(Default)]
+pub(super) struct Base {
+    text: String,
+    /// Of the text without its comments.
+    settings: String,
+    values: BTreeMap<String, String>,
+}
+
+/// The result of [`merge`].
+pub(super) struct Merged {
+    /// The file with all changes that do not conflict.
+    pub bytes: Vec<u8>,
+    /// The keys that conflict.
+    pub conflicts: Vec<String>,
+    /// The text for `FILE.new`, in which the new values also replace the conflicting ones.
+    pub offer: Vec<u8>,
+}
+
+impl Base {
+    pub fn of(path: &str, text: &str) -> Self {
+        let settings = if has_keys(path) { Properties::parse(text).ok() } else { None }.unwrap_or_default();
+        let values = settings.iter().map(|(key, value)| (key.to_owned(), checksum(value.trim()))).collect();
+        Self { text: checksum(text), settings: of_settings(text), values }
+    }
+
+    /// Reads what [`Self::record`] has written.
+    pub fn recorded(records: &Properties, path: &str) -> Option<Self> {
+        let (text, settings) = records.get(&format!("checksum.{path}"))?.split_once(',')?;
+        let pairs = records.get(&format!("values.{path}")).unwrap_or_default().split(',');
+        let values = pairs.filter_map(|pair| pair.split_once(':')).map(|(key, sum)| (key.into(), sum.into()));
+        Some(Self { text: text.to_owned(), settings: settings.to_owned(), values: values.collect() })
+    }
+
+    pub fn record(&self, records: &mut Properties, path: &str) {
+        records.insert(format!("checksum.{path}"), format!("{},{}", self.text, self.settings));
+        self.record_values(records, path);
+    }
+
+    pub fn record_values(&self, records: &mut Properties, path: &str) {
+        if !self.values.is_empty() {
+            let pairs = self.values.iter().map(|(key, sum)| format!("{key}:{sum}"));
+            records.insert(format!("values.{path}"), joined(pairs, ","));
+        }
+    }
+
+    /// Makes these keys conflict until both sides agree.
+    pub fn dispute<'a>(&mut self, keys: impl Iterator<Item = &'a str>) {
+        self.settings.clear();
+        self.values.extend(keys.map(|key| (key.to_owned(), String::new())));
+    }
+
+    pub fn has_text(&self, text: &str) -> bool {
+        self.text == checksum(text) || self.text == checksum(&text.replace("\r\n", "\n"))
+    }
+
+    pub fn has_settings(&self, text: &str) -> bool {
+        self.settings == of_settings(text)
+    }
+
+    pub fn has_value(&self, key: &str, value: Option<&str>) -> bool {
+        self.values.get(key) == value.map(checksum).as_ref()
+    }
+}
+
+/// Gives the file `own` what `wanted` has changed since `base`.
+pub(super) fn merge(path: &str, own: &[u8], base: &Base, wanted: &[u8]) -> anyhow::Result<Merged> {
+    let whole = |bytes: &[u8], conflicts| Merged { bytes: bytes.to_vec(), conflicts, offer: wanted.to_vec() };
+    let own_text = text_of_file(own);
+    if base.has_text(&own_text) {
+        return Ok(whole(wanted, Vec::new()));
+    }
+    if !has_keys(path) {
+        let text = text_of_file(wanted);
+        let agrees = base.has_settings(&text) || of_settings(&own_text) == of_settings(&text);
+        return Ok(whole(own, Vec::from_iter((!agrees).then(|| WHOLE_TEXT.to_owned()))));
+    }
+    let present = Properties::parse_bytes(own)?;
+    let wanted = Properties::parse_bytes(wanted)?;
+    let keys = BTreeSet::from_iter(present.iter().chain(wanted.iter()).map(|(key, _)| key));
+    let (changes, conflicts): (Vec<&str>, Vec<&str>) = keys
+        .into_iter()
+        .filter(|key| {
+            value(&wanted, key) != value(&present, key) && !base.has_value(key, value(&wanted, key))
+        })
+        .partition(|key| base.has_value(key, value(&present, key)));
+    let bytes = with_values(own, &changes, &wanted)?;
+    let offer = with_values(&bytes, &conflicts, &wanted)?;
+    Ok(Merged { bytes, conflicts: conflicts.into_iter().map(str::to_owned).collect(), offer })
+}
+
+/// The file with the values that `source` has for these keys. A key that `source` lacks is removed.
+pub(super) fn with_values(file: &[u8], keys: &[&str], source: &Properties) -> anyhow::Result<Vec<u8>> {
+    let present = Properties::parse_bytes(file)?;
+    let differing = keys.iter().filter(|key| value(&present, key) != value(source, key));
+    // An edit leaves one plain line for each changed key, so a line that ends in a NUL is that of a removed key.
+    let changes = Properties::from_iter(differing.map(|key| (*key, value(source, key).unwrap_or("\0"))));
+    if changes.is_empty() {
+        return Ok(file.to_vec());
+    }
+    let edited = Properties::edit_bytes(file, &changes)?;
+    let lines = edited.split_inclusive(|byte| b"\r\n".contains(byte));
+    let bytes = Vec::from_iter(lines.filter(|line| !line.ends_with(b"=\0\n")).flatten().copied());
+    let result = Properties::parse_bytes(&bytes)?;
+    ensure!(
+        keys.iter().all(|key| value(&result, key) == value(source, key)),
+        "its last line ends in a backslash, which would join the next setting to it: remove the backslash"
+    );
+    Ok(bytes)
+}
+
+/// A value as the servers read it.
+pub(super) fn value<'a>(settings: &'a Properties, key: &str) -> Option<&'a str> {
+    settings.get(key).map(str::trim)
+}
+
+/// Whether the file consists of keys and values.
+pub(super) fn has_keys(path: &str) -> bool {
+    match path.rsplit('/').nth(1) {
+        Some("default") => true,
+        Some("trireme" | "console") if path.ends_with(".conf") => true,
+        _ => path.ends_with(".properties"),
+    }
+}
+
+pub(super) fn checksum(text: &str) -> String {
+    HEXLOWER.encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
+}
+
+/// A new comment is no reason to merge a file by hand.
+fn of_settings(text: &str) -> String {
+    checksum(&joined(
+        text.lines().filter(|line| !line.is_empty() && !line.trim_start().starts_with('#')),
+        "\n",
+    ))
+}

@@ -1,0 +1,227 @@
+//! `stageFiles`: works out the files that a machine gets from its directory. The script `install` then puts them into place.
+//!
+//! Always true: a directory that lacks a change which the machine has stages nothing. After a conflict, only offers are staged.
+
+use anyhow::{Context, bail, ensure};
+use daemon::{Properties, text_of_file};
+
+use super::certificates::{self, AUTHORITY, CERTIFICATE, KEY};
+use super::directory::Directory;
+use super::history::{ADOPTED_FILE, HISTORY_FILE};
+use super::merge::{Base, Merged, checksum, has_keys, merge, value, with_values};
+use crate::call::{Call, Command};
+use crate::options::{Given, Opt};
+use crate::warn;
+
+/// Says which replica a machine is, and which version of the directory it has.
+const MARK: &str = "etc/default/trireme-installed";
+/// The configuration files as the directory had them at the last installation.
+const BASES: &str = "var/lib/trireme-install";
+/// A leader adds every replica that its file lists. So these keys follow a change of the Raft group, and never precede it.
+const MEMBER_KEYS: [&str; 2] = ["dLegerPeers", "preferredLeaderIds"];
+const OLD_COPY_ADVICE: &str = "Use the newest copy of the directory. To renew the certificates from this copy, add \
+    --certificates-only. If the newest copy is lost, see \"An old copy\" in docs/deploy/generated-files.md";
+
+pub(crate) const COMMAND: Command = Command {
+    name: "stageFiles",
+    about: "Merge a machine's files from initCluster with the installed ones. The script install runs this command.",
+    options: &[
+        Opt::value("", "from", "the machine's directory").required(),
+        Opt::value("", "out", "directory for the merged files").required(),
+        Opt::value("", "root", "where the installed files are [default: /]"),
+        Opt::flag("", "overwrite", "discard the changes that were made on the machine"),
+        Opt::flag("", "members", "also take the members of the Raft groups"),
+        Opt::flag("", "certificates-only", "take only the machine's certificate and key"),
+        Opt::flag("", "accept-copy", "take a directory that does not descend from the installed one"),
+    ],
+    run: |call| Box::pin(run(call)),
+};
+
+struct Installation<'a> {
+    given: &'a Given,
+    source: Directory,
+    machine: Directory,
+    /// The paths in `source`.
+    files: Vec<String>,
+    history: Properties,
+    mark: Option<String>,
+}
+
+async fn run(call: Call<'_>) -> anyhow::Result<()> {
+    let given = call.given;
+    let source = Directory::new(given.need("from"))?;
+    let machine = Directory::new(given.value("root").unwrap_or("/"))?;
+    let history = Properties::parse(&source.require(HISTORY_FILE)?)?;
+    let files = source.machine_files(".")?;
+    let installation = Installation { given, mark: machine.read(MARK)?, source, machine, files, history };
+    let mut staged = Directory::new(given.need("out"))?;
+    staged.ensure_empty()?;
+    if given.has("certificates-only") {
+        installation.stage_certificates(&mut staged).await?;
+    } else {
+        if !given.has("accept-copy") {
+            installation.check_descent().await?;
+        }
+        certificates::check(&installation.source, &installation.source).await?;
+        installation.stage_all(&mut staged)?;
+    }
+    staged.write()
+}
+
+impl Installation<'_> {
+    async fn stage_certificates(&self, staged: &mut Directory) -> anyhow::Result<()> {
+        ensure!(self.mark.is_some(), "this machine has no installation, so it needs more than certificates");
+        certificates::check(&self.source, &self.machine).await.context(
+            "this machine does not trust the new certificate: give initCluster the present --certificates",
+        )?;
+        let present = self.machine.read(CERTIFICATE)?.unwrap_or_default();
+        let renewed = self.source.require(CERTIFICATE)?;
+        for path in self.machine.paths_in("etc/trireme")?.iter().filter(|path| path.ends_with(".conf")) {
+            let settings = Properties::parse(&self.machine.require(path)?)?;
+            let address = value(&settings, "raftGroupAddress").and_then(|address| address.split_once(':'));
+            let Some((host, _)) = address else { continue };
+            ensure!(
+                !certificates::lacks_name(&renewed, host) || certificates::lacks_name(&present, host),
+                "clients connect to {host}, which the new certificate does not name: give initCluster that --virtual-ip or \
+                 --load-balancer"
+            );
+        }
+        for path in [KEY, CERTIFICATE] {
+            staged.add_bytes(path.to_owned(), self.source.require(path)?.into_bytes(), 0o600);
+        }
+        Ok(())
+    }
+
+    async fn check_descent(&self) -> anyhow::Result<()> {
+        let cluster = format!("cluster {},", self.history.get("cluster").unwrap_or_default());
+        let Some(mark) = self.mark.as_ref().filter(|mark| mark.starts_with(&cluster)) else { return Ok(()) };
+        if let Some(installed) = mark.lines().find_map(|line| line.strip_prefix("version ")) {
+            ensure!(
+                self.history.get("versions").unwrap_or_default().split(' ').any(|known| known == installed),
+                "this directory does not descend from the installed version {installed}, so it would undo later changes. \
+                 {OLD_COPY_ADVICE}"
+            );
+            return Ok(());
+        }
+        // Release 0.7.0 recorded no version. An old copy still has a generated value that the machine's directory had replaced.
+        let adopted = Properties::parse(&self.source.read(ADOPTED_FILE)?.unwrap_or_default())?;
+        for path in self.files.iter().filter(|path| has_keys(path)) {
+            let Some(generated) = Base::recorded(&adopted, path) else { continue };
+            let wanted = Properties::parse(&self.source.require(path)?)?;
+            let last =
+                Properties::parse(&self.machine.read(&format!("{BASES}/{path}"))?.unwrap_or_default())?;
+            for (key, _) in last.iter().filter(|(key, _)| !MEMBER_KEYS.contains(key)) {
+                ensure!(
+                    value(&last, key) == value(&wanted, key)
+                        || !generated.has_value(key, value(&wanted, key)),
+                    "this directory would undo a later change of {key} in /{}. {OLD_COPY_ADVICE}",
+                    target_of(path)
+                );
+            }
+        }
+        ensure!(
+            certificates::check(&self.machine, &self.source).await.is_ok()
+                || certificates::check(&self.machine, &self.machine).await.is_err(),
+            "this directory would undo a later change of /{AUTHORITY}. {OLD_COPY_ADVICE}"
+        );
+        Ok(())
+    }
+
+    fn stage_all(&self, staged: &mut Directory) -> anyhow::Result<()> {
+        let mut offers = Directory::new(self.given.need("out"))?;
+        let mut unmerged = String::new();
+        for path in &self.files {
+            let target = target_of(path);
+            let wanted = self.source.read_bytes(path)?.unwrap_or_default();
+            // A copy over an earlier copy keeps a FILE.new that the operator has deleted.
+            ensure!(
+                self.history.get(&format!("unmerged.{path}")) != Some(&*checksum(&text_of_file(&wanted)))
+                    || self.source.read(&format!("{path}.new"))?.is_none(),
+                "merge {path}.new into its file, and delete it. Then run mqadmin initCluster again"
+            );
+            if [".key", ".pem", "/mqadmin.properties"].iter().any(|end| path.ends_with(end)) {
+                staged.add_bytes(target, wanted, 0o600);
+                continue;
+            }
+            let merged = self.merged(path, &wanted).with_context(|| format!("cannot merge /{target}"))?;
+            // The operator ends a conflict by deleting FILE.new, whichever value the file has then.
+            let offered = format!("{BASES}/{path}.offered");
+            let is_decided = self.machine.read_bytes(&offered)?.as_ref() == Some(&wanted)
+                && self.machine.read(&format!("{target}.new"))?.is_none();
+            if merged.conflicts.is_empty() || is_decided {
+                staged.add_bytes(target, merged.bytes, 0o600);
+                staged.add_bytes(format!("{BASES}/{path}"), wanted, 0o600);
+            } else {
+                unmerged += &format!(" /{target}.new ({})", merged.conflicts.join(", "));
+                offers.add_bytes(format!("{target}.new"), merged.offer, 0o600);
+                if !self.has_earlier_offer(path)? {
+                    offers.add_bytes(offered, wanted, 0o600);
+                }
+            }
+        }
+        if !unmerged.is_empty() {
+            offers.write()?;
+            bail!(
+                "the directory and this machine have changed the same settings. Merge each FILE.new into its FILE, and \
+                 delete it:{unmerged}"
+            );
+        }
+        Ok(())
+    }
+
+    fn merged(&self, path: &str, wanted: &[u8]) -> anyhow::Result<Merged> {
+        let target = target_of(path);
+        let whole = |bytes: &[u8]| Merged { bytes: bytes.to_vec(), conflicts: Vec::new(), offer: Vec::new() };
+        let mut own = self.machine.read_bytes(&target)?.unwrap_or_default();
+        if own.is_empty() || self.mark.is_none() || is_sample(&target, &own)? {
+            return Ok(whole(wanted));
+        }
+        let mut wanted = wanted.to_vec();
+        if has_keys(path) {
+            let present = Properties::parse_bytes(&own)?;
+            if self.given.has("members") {
+                own = with_values(&own, &MEMBER_KEYS, &Properties::parse_bytes(&wanted)?)?;
+            } else if let Some(store) = value(&present, "storePathRootDir")
+                && self.machine.has(&format!("{}/commitlog", store.trim_start_matches('/')))
+            {
+                wanted = with_values(&wanted, &MEMBER_KEYS, &present)?;
+            }
+        }
+        if self.given.has("overwrite") {
+            return Ok(whole(&wanted));
+        }
+        let copy = self.machine.read(&format!("{BASES}/{path}"))?;
+        // Release 0.6.0 kept no copies on the machine.
+        let adopted = self.source.read(&format!(".0.6.0/{path}"))?;
+        let base = match copy.or(adopted) {
+            None if path.starts_with("console/") => {
+                warn(&format!("/{target} was written by hand, and is kept"));
+                return Ok(whole(&own));
+            }
+            Some(text) if !self.has_earlier_offer(path)? => Base::of(path, &text),
+            _ => Base::default(),
+        };
+        merge(path, &own, &base, &wanted)
+    }
+
+    /// Whether release 0.7.0 has left a `FILE.new`. It recorded the offered text as installed, so the base is unknown.
+    fn has_earlier_offer(&self, path: &str) -> anyhow::Result<bool> {
+        let offer = self.machine.read(&format!("{}.new", target_of(path)))?;
+        Ok(offer.is_some() && !self.machine.has(&format!("{BASES}/{path}.offered")))
+    }
+}
+
+fn target_of(path: &str) -> String {
+    path.strip_prefix("console/").map_or_else(|| path.to_owned(), |name| format!("etc/trireme/{name}"))
+}
+
+/// The package's samples have no users. They return when the package is purged and installed again.
+fn is_sample(target: &str, bytes: &[u8]) -> anyhow::Result<bool> {
+    let keys = match target {
+        "etc/trireme/namesrv.conf" => ["initAuthenticationUser", "innerClientAuthenticationCredentials"],
+        "etc/trireme/console.conf" => ["accessKey", "usersFile"],
+        _ => return Ok(false),
+    };
+    let settings = Properties::parse_bytes(bytes)?;
+    Ok(keys.iter().all(|key| settings.get(key).is_none()))
+}
