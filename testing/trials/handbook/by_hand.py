@@ -1,7 +1,9 @@
 """The trial of a cluster that is configured by hand."""
 
-from .checks import FIRST_MESSAGE, NEW_CERTIFICATE, SERVERS
-from .growth import RETIRED, TAKE_OVER, at_other_site
+import re
+
+from .checks import FIRST_MESSAGE, NEW_CERTIFICATE, SERVERS, refused
+from .growth import RETIRED, TAKE_OVER
 from .manual import Step, follow, on
 
 PAGE = "deploy/by-hand.md"
@@ -14,6 +16,15 @@ for name in broker-a broker-b broker-c; do mqadmin sendMessage -t orders -b $nam
 {FIRST_MESSAGE}
 """
     return Step(title, "mq5", commands)
+
+
+def at_other_site(step: Step) -> Step:
+    """The step with the machines and replicas of the two sites exchanged."""
+
+    def exchanged(text: str) -> str:
+        return re.sub(r"\b(mq|n)([0-5])\b", lambda found: f"{found[1]}{(int(found[2]) + 3) % 6}", text)
+
+    return Step(f"{step.title}, at the other site", exchanged(step.where), exchanged(step.commands))
 
 
 def second_site() -> list[Step]:
@@ -37,7 +48,8 @@ def second_site() -> list[Step]:
 
 
 def by_hand() -> list[Step]:
-    unsigned = "! ROCKETMQ_HOME=/nonexistent mqadmin sendMessage -t orders -p unsigned"
+    unsigned = refused("ROCKETMQ_HOME=/nonexistent mqadmin sendMessage -t orders -p x", "username cannot be null")
+    plain = refused("JAVA_OPT=-Dtls.config.file= mqadmin clusterList", "closed|reset")
     return [
         *follow(PAGE, "Install the package", "Configure", "Start", "Start the balancer", "Sign requests"),
         *follow("deploy/users.md"),
@@ -45,7 +57,7 @@ def by_hand() -> list[Step]:
         Step("a send without a user is refused", "mq0", unsigned),
         *follow(PAGE, "Create a certificate authority", "Issue certificates"),
         *follow(PAGE, "Connect with TLS", "Refuse plain connections"),
-        Step("a client without TLS is refused", "mq0", "! JAVA_OPT=-Dtls.config.file= mqadmin clusterList"),
+        Step("a client without TLS is refused", "mq0", plain),
         Step("a health check needs no TLS settings", "mq0", "JAVA_OPT=-Dtls.config.file= mqadmin ready -a mq0:10911"),
         *follow("operate/console.md", "Configure the console by hand"),
         Step("the console is healthy", "mq0", "mqconsole -c /etc/trireme/console.conf --health"),

@@ -25,6 +25,11 @@ cat /tmp/attempt
 """
 
 
+def refused(command: str, reason: str) -> str:
+    """Expects the command to fail for this reason."""
+    return f"if ({command}) 2>&1 | tee /tmp/said; then exit 1; fi\ngrep -Eq '{reason}' /tmp/said\n"
+
+
 def healthy(where: str = "mq0") -> Step:
     return Step("the doctor has no warning", where, eventually("mqadmin doctor"))
 

@@ -7,7 +7,7 @@ from .manual import Step, follow, on
 
 INSTALL = "deploy/install.md"
 OPTIONS = "deploy/generated-files.md"
-COMMANDS_MAX = 10
+COMMANDS_MAX = 4
 
 HAS_ADDRESS = f"ip -4 address | grep -w {VIRTUAL_IP}"
 REFUSALS = """
@@ -49,6 +49,10 @@ wc -l sent received
 NO_RESCUE_USER = """
 for name in broker-a broker-b broker-c; do mqadmin listUser -b $name; done > users
 ! grep rescue users
+"""
+PATIENT = """
+printf '%s\\n' mappedFileSizeCommitLog=8388608 raftElectionTimeoutMin=4000 raftElectionTimeoutMax=8000 preferredLeaderIds= |
+    tee -a cluster/*/etc/trireme/broker-a.conf
 """
 ALL_STORED = """
 ROCKETMQ_HOME=cluster/admin mqadmin tail Greetings --exit > stored
@@ -95,10 +99,25 @@ def power_cut() -> list[Step]:
     ]
 
 
+def install() -> list[Step]:
+    """The shortest installation. No step depends on how fast the machine is."""
+    unpack, apply = follow(OPTIONS, "Install from the archive")
+    send = "mqadmin sendMessage -t Greetings -p hello"
+    return [
+        *on(f"workstation, {SERVERS}", [unpack]),
+        Step("mqadmin is in the path", "workstation", "ln -sf /opt/trireme/bin/mq* /usr/bin"),
+        Step("the files are written", "workstation", "mqadmin initCluster --hosts mq0,mq1,mq2 --out cluster"),
+        Step("the brokers bear a busy machine", "workstation", PATIENT),
+        apply,
+        Step("a message is sent", "mq1", eventually(send)),
+        Step("it is stored", "mq2", eventually("mqadmin tail Greetings --exit | grep -x hello")),
+    ]
+
+
 def virtual_ip() -> list[Step]:
     return [
         *installation(),
-        Step("six ports are open", SERVERS, "ss -Hltn; test $(ss -Hltn | wc -l) = 6"),
+        Step("six ports are open beside SSH", "mq1 and mq2", "ss -Hltn; test $(ss -Hltn | wc -l) = 7"),
         refused_installation("s/^host=.*/host=mq0/", "this machine is mq1"),
         refused_installation("s/^identity=.*/identity=other/", "these files are for other"),
         refused_installation(f"s/{VIRTUAL_IP}/{SUBNET}.3/", "is the address of mq2"),

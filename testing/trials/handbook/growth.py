@@ -2,11 +2,11 @@
 
 import re
 
-from .checks import FIRST_MESSAGE, JAVA, SERVERS, eventually, healthy
+from .checks import FIRST_MESSAGE, JAVA, SERVERS, eventually, healthy, refused
 from .generated import BEGIN_SENDS, CONSUME, END_SENDS, application, installation
 from .manual import Step, follow
 from .monitoring import monitoring
-from .operating import scheduled_backup
+from .operating import BACKUP, scheduled_backup
 
 BROKERS = "operate/brokers.md"
 SECOND_SITE = "second-site.md"
@@ -31,16 +31,15 @@ grep -x authenticationEnabled=true /etc/trireme/namesrv.conf
 """
 EDIT_OPTIONS = """sed -i '/^MQBROKER_OPTIONS=/s/"$/ --set regionId=DefaultRegion"/' /etc/default/mqbroker"""
 MERGE_BY_HAND = f"""
-cp /etc/default/mqbroker edited
-for run in 1 2; do (! ~/mq2/install 2>&1) | grep 'delete it: /etc/default/mqbroker.new$'; done
-cmp edited /etc/default/mqbroker
+grep regionId /etc/default/mqbroker
 mv /etc/default/mqbroker.new /etc/default/mqbroker
 {EDIT_OPTIONS}
 """
 
 
 def same_machines() -> list[Step]:
-    write_files, *add_group = follow(BROKERS, "Add a Raft group on the same machines")
+    [add_group] = follow(BROKERS, "Add a Raft group on the same machines")
+    conflict = refused(f"\n{add_group.commands}", "delete it: /etc/default/mqbroker.new")
     return [
         *installation(),
         *application(),
@@ -48,13 +47,13 @@ def same_machines() -> list[Step]:
         *follow(BROKERS, "Add queues"),
         Step("the operator adds a line", "mq1", "echo TRIREME_LOG=info,openraft=off >> /etc/default/mqbroker"),
         Step("the operator edits a line that has to change", "mq2", EDIT_OPTIONS),
-        write_files,
-        Step("install fails until the operator has merged the file", "mq2", MERGE_BY_HAND),
-        *add_group,
+        Step("apply fails until the operator has merged the file", "workstation", conflict * 2),
+        Step("the operator merges it", "mq2", MERGE_BY_HAND),
+        add_group._replace(where="workstation, under load"),
         Step("the edits are kept", "mq1 and mq2", "grep -E 'TRIREME_LOG|regionId' /etc/default/mqbroker"),
         *monitoring(brokers=6),
         *NEW_GROUP_SERVES,
-        *follow(BROKERS, "Remove brokers"),
+        *(step._replace(where=f"{step.where}, under load") for step in follow(BROKERS, "Remove brokers")),
         Step("the first message is kept", "mq0", FIRST_MESSAGE),
         healthy(),
     ]
@@ -69,21 +68,19 @@ def new_machines() -> list[Step]:
         *scheduled_backup("mq1", "broker-a"),
         *scheduled_backup("mq4", "broker-b"),
         healthy(),
+        *follow(BROKERS, "Remove brokers"),
+        Step("the machines keep their stores", "mq3", "test ! -e /run/mqbroker.pid -a -d /var/lib/trireme/broker-b"),
     ]
 
 
-def at_other_site(step: Step) -> Step:
-    """The step with the machines and replicas of the two sites exchanged."""
-
-    def exchanged(text: str) -> str:
-        return re.sub(r"\b(mq|n)([0-5])\b", lambda found: f"{found[1]}{(int(found[2]) + 3) % 6}", text)
-
-    return Step(f"{step.title}, at the other site", exchanged(step.where), exchanged(step.commands))
-
-
 def second_site() -> list[Step]:
-    move = [step._replace(where=f"{step.where}, under load") for step in follow(SECOND_SITE, "Move to the other site")]
-    move += follow(SECOND_SITE, "Record the new roles")
+    names, *blocks = follow(SECOND_SITE, "Move to the other site", "Record the new roles")
+    exchanged = re.sub(r"\b(old|new)(?=_\w+=)", lambda found: "new" if found[1] == "old" else "old", names.commands)
+    moves = [
+        Step(block.title, "workstation, under load", variables + block.commands)
+        for variables in (names.commands, exchanged)
+        for block in blocks
+    ]
     return [
         *installation(),
         *application(),
@@ -92,10 +89,13 @@ def second_site() -> list[Step]:
         Step("the changed setting is kept", SERVERS, "grep -x fileReservedTime=96 /etc/trireme/broker-a.conf"),
         Step("a standby reports its lag", "mq0", "mqadmin raftStatus -b mq3:10911 | grep '^#Lag'"),
         *monitoring(brokers=6),
+        *follow(BACKUP, "Back up"),
+        Step("the standbys stop", "mq3, mq4 and mq5", "systemctl stop mqbroker"),
+        *follow(BACKUP, "Restore", "Add the standbys again"),
+        Step("there are three standbys", "mq0", "mqadmin raftStatus -b mq0:10911 | grep -c ' standby ' | grep -x 3"),
         *follow(SECOND_SITE, "Rehearse a take-over"),
         Step("a producer begins", "workstation", BEGIN_SENDS),
-        *move,
-        *map(at_other_site, move),
+        *moves,
         Step("the producer ends", "workstation", END_SENDS),
         Step("the standby catches up", "mq3", "mqadmin waitForReplica -b mq3:10911"),
         *follow(TAKE_OVER, "Disaster recovery: take over at the second site", "Begin new Raft groups"),

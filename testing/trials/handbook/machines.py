@@ -1,6 +1,7 @@
 """Machines with networks and files of their own, and the package that they install."""
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -15,12 +16,14 @@ VIRTUAL_IP = f"{SUBNET}.50"
 BRIDGE = "mqtry"
 SYSTEMCTL = Path(__file__).with_name("systemctl").read_text()
 
-# Copies to another machine, whose files are mounted under /run/machines.
-SCP = r"""#!/bin/bash
-target=${!#}
-target=${target#root@}
-path=${target#*:}
-exec cp "${@:1:$#-1}" "/run/machines/${target%%:*}${path:-/root}"
+# Each machine has keys of its own, and serves only the trial's network.
+START_SSH = """
+ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
+ssh-keygen -q -t ed25519 -N '' -f /run/host_key
+usermod -p '*' root
+mkdir -m 755 /run/sshd
+/usr/sbin/sshd -4 -f /dev/null -h /run/host_key -E /var/log/sshd.log -o AuthorizedKeysFile=/run/authorized_keys \\
+    -o StrictModes=no -o AuthenticationMethods=publickey -o 'Subsystem=sftp internal-sftp'
 """
 
 
@@ -42,7 +45,8 @@ class Machine:
         run("mount", "-t", "overlay", "overlay", "-o", layers, self.root)
         run("mount", "-t", "proc", "proc", self.root / "proc")
         run("mount", "--bind", "/dev", self.root / "dev")
-        for directory in ("tmp", "run"):
+        for directory in ("tmp", "run", "root/.ssh"):
+            (self.root / directory).mkdir(exist_ok=True)
             run("mount", "-t", "tmpfs", "tmpfs", self.root / directory)
         # `systemctl reboot` writes a new id.
         (self.root / "run/boot_id").write_text(f"{uuid.uuid4()}\n")
@@ -56,12 +60,15 @@ class Machine:
         run(*inside, "link", "set", "lo", "up")
         hosts = "".join(f"{SUBNET}.{index + 1} {name}\n" for index, name in enumerate(MACHINES))
         (self.root / "etc/hosts").write_text("127.0.0.1 localhost\n" + hosts)
+        (self.root / "etc/resolv.conf").unlink(missing_ok=True)
+        (self.root / "etc/resolv.conf").write_text("nameserver 127.0.0.1\n")
         # Otherwise each installation indexes all manual pages of this machine.
         (self.root / "var/lib/man-db/auto-update").unlink(missing_ok=True)
-        for name, script in (("systemctl", SYSTEMCTL), ("scp", SCP)):
-            (self.root / "usr/local/bin" / name).write_text(script)
-            (self.root / "usr/local/bin" / name).chmod(0o755)
+        (self.root / "usr/local/bin/systemctl").write_text(SYSTEMCTL)
+        (self.root / "usr/local/bin/systemctl").chmod(0o755)
         (self.root / self.home.lstrip("/")).mkdir(parents=True)
+        status, output = self.carry_out(START_SSH)
+        assert status == 0, f"sshd does not start on {self.name}: {output}"
 
     def carry_out(self, commands: str) -> tuple[int, str]:
         """Runs commands as root in this machine; answers their output."""
@@ -98,8 +105,12 @@ class Machine:
 
 
 def connect(machines: list[Machine]) -> None:
-    """Lets `scp` reach every machine from every other."""
+    """Lets every machine reach every other by SSH, and see its files under /run/machines."""
+    users = "".join((machine.root / "root/.ssh/id_ed25519.pub").read_text() for machine in machines)
+    hosts = "".join(f"{machine.name} {(machine.root / 'run/host_key.pub').read_text()}" for machine in machines)
     for machine in machines:
+        (machine.root / "run/authorized_keys").write_text(users)
+        (machine.root / "root/.ssh/known_hosts").write_text(hosts)
         for other in machines:
             mount_point = machine.root / "run/machines" / other.name
             mount_point.mkdir(parents=True, exist_ok=True)
@@ -111,6 +122,17 @@ def ask_balancer(machine: Machine, command: str) -> str:
         control.connect(str(machine.root / "run/haproxy/admin.sock"))
         control.sendall(f"{command}\n".encode())
         return control.makefile().read()
+
+
+def bare_archive(programs: Path, work: Path) -> Path:
+    """A directory with an archive of only the programs and their units, which needs no packaging tools."""
+    tree = work / "trireme"
+    shutil.copytree(ROOT / "deploy/systemd", tree / "deploy/systemd")
+    run("strip", "-o", work / "mqlocal", programs / "mqlocal")
+    run(ROOT / "deploy/link-programs", work / "mqlocal", tree / "bin")
+    (work / "bare").mkdir()
+    run("tar", "-C", work, "-I", "gzip -1", "-cf", work / "bare/trireme-bare.tar.gz", tree.name)
+    return work / "bare"
 
 
 def package(programs: Path, work: Path) -> Path:

@@ -89,6 +89,17 @@ def consumer_groups() -> list[Step]:
     ]
 
 
+def server_passwords() -> list[Step]:
+    change, *restart = follow(KEYS, "The brokers' password")
+    until_restart = change.commands.replace("cluster/apply", "cluster/apply --yes --done 1 || test $? = 3")
+    return [
+        *follow(KEYS, "The administrator's password"),
+        change._replace(commands=until_restart),
+        *restart,
+        Step("apply continues", "workstation", "cluster/apply"),
+    ]
+
+
 def settings_and_keys() -> list[Step]:
     return [
         *follow("develop/change-filter.md"),
@@ -96,7 +107,8 @@ def settings_and_keys() -> list[Step]:
         *follow("operate/bulk-reads.md"),
         printing("fileReservedTime.*96", follow("operations.md")),
         *follow("operate/console.md", "Start the console"),
-        *follow(KEYS, "An application's password", "The administrator's password", "The brokers' password"),
+        *follow(KEYS, "An application's password"),
+        *server_passwords(),
         Step("the name servers take the new password", "mq0", "mqadmin getNamesrvConfig"),
         Step("the console has it too", "mq0", "grep -x 'secretKey=<new admin password>' /etc/trireme/console.conf"),
         Step("the certificate is noted", SERVERS, "cp /etc/rocketmq/server.pem former.pem"),
@@ -121,7 +133,7 @@ def restarts() -> list[Step]:
 def scheduled_backup(machine: str, broker_name: str) -> list[Step]:
     return [
         *on(machine, follow(BACKUP, "Schedule a backup")),
-        Step("the job needs no login shell", machine, f"{FROM_CRON}test -d /var/backups/trireme/daily-*/{broker_name}"),
+        Step("the job needs no login shell", machine, f"{FROM_CRON}test -d /var/backups/trireme/2*Z/{broker_name}"),
     ]
 
 
@@ -129,8 +141,7 @@ def backup_and_restore(changes_passwords: bool = False) -> list[Step]:
     stop, replace, *start = follow(BACKUP, "Restore")
     restore = [stop, replace]
     if changes_passwords:
-        change = follow(KEYS, "The administrator's password", "The brokers' password")
-        restore = [*change, *restore, *follow(BACKUP, "A backup with former passwords")]
+        restore = [*server_passwords(), *restore, *follow(BACKUP, "A backup with former passwords")]
     only_earlier = "mqadmin tail -t orders --exit > stored\ngrep -x first-order stored\n! grep -x too-late stored"
     return [
         *follow(BACKUP, "Back up"),
@@ -153,26 +164,22 @@ def restore_drill() -> list[Step]:
     ]
 
 
-def same_name(machine: str) -> list[Step]:
-    steps = [
-        *on("mq0", follow("deploy/install.md", "Install the package")),
-        *follow(REPLACE, "A machine with the same name"),
-    ]
+def same_name(machines: str) -> list[Step]:
     return [
-        Step(step.title, step.where.replace("mq0", machine), step.commands.replace("mq0", machine)) for step in steps
+        *on(machines, follow("deploy/install.md", "Install the package")),
+        *follow(REPLACE, "A machine with the same name"),
     ]
 
 
 def lost_machines() -> list[Step]:
-    """Ends with mq3 in the place of mq2."""
+    """Ends with mq3 in the place of mq0."""
     return [
         *follow(REPLACE, "A lost disk"),
         Step("two machines are lost", "mq0 and mq2", "", loses_machine=True),
         *follow(BACKUP, "Two of three machines are gone"),
-        *same_name("mq0"),
-        *same_name("mq2"),
-        Step("another machine is lost", "mq2", "", loses_machine=True),
+        *same_name("mq0 and mq2"),
+        Step("another machine is lost", "mq0", "", loses_machine=True),
         *on("mq3", follow("deploy/install.md", "Install the package")),
         *follow(REPLACE, "A machine with another name"),
-        healthy(),
+        healthy("mq3"),
     ]

@@ -11,7 +11,7 @@ SETTINGS = f"""messageStorePlugIn=org.apache.rocketmq.tieredstore.TieredMessageS
 tieredBackendServiceProvider=org.apache.rocketmq.tieredstore.provider.PosixFileSegment
 tieredStoreFilePath={BUCKET}
 """
-SMALL_SEGMENTS = "echo mappedFileSizeCommitLog=8388608 >> ~/<host>/etc/trireme/broker-a.conf"
+SMALL_SEGMENTS = "echo mappedFileSizeCommitLog=8388608 | tee -a cluster/*/etc/trireme/broker-a.conf"
 LOSE_DISK = "systemctl stop mqbroker\nfind /var/lib/trireme/broker-a -mindepth 1 -delete"
 FILL_SEGMENT = Step("a segment fills", "mq0", "seq -f %0100000g 90 | mqadmin produce -t Greetings")
 
@@ -25,7 +25,7 @@ def tiered_storage() -> list[Step]:
     stop_uploads, resume_uploads = follow(REPAIR, "When the object store fails")
     return [
         *files,
-        Step("the segments are small", SERVERS, SMALL_SEGMENTS),
+        Step("the segments are small", "workstation", SMALL_SEGMENTS),
         start,
         check,
         *orders(),

@@ -18,7 +18,7 @@ from handbook.manual import follow, on
 
 from .applications import Applications, User
 from .history import KINDS, Cause, topic_of
-from .installation import INSTALL_BALANCER, SMALL_DISK
+from .installation import small_disk
 from .site import Site, disk_of, mount_memory
 from .traffic import Traffic
 from .waiting import need, wait
@@ -172,7 +172,7 @@ def add_and_drain_on_same_machines(week: Week) -> None:
     # On the full disk the new broker would have nothing to delete but new messages.
     for machine in week.site.servers:
         mount_memory(disk_of(machine) / "broker-b", 16384)
-    week.site.operate(follow(BROKERS, "Add a Raft group on the same machines"), {"systemctl": f"{SMALL_DISK}systemctl"})
+    week.site.operate(follow(BROKERS, "Add a Raft group on the same machines"), with_small_disk("broker-b"))
     use_new_name(week, "broker-b")
     week.site.operate(follow(BROKERS, "Remove brokers"))
 
@@ -180,19 +180,15 @@ def add_and_drain_on_same_machines(week: Week) -> None:
 def add_and_drain_on_new_machines(week: Week) -> None:
     site = week.site
     site.download(week.package, *site.spares)
-    values = {"broker-b": "broker-d", "10921": "10941", " --virtual-ip <second virtual IP>": "", " keepalived": ""}
-    *starting, opening = follow(BROKERS, "Add a Raft group on new machines")
-    site.operate(starting, values | {"systemctl": f"{SMALL_DISK}systemctl"})
-    # The further steps that `initCluster` prints for a new Raft group behind a balancer.
-    site.shell(site.workstation, "scp -r cluster/load-balancer root@lb:")
-    site.shell(site.balancer, INSTALL_BALANCER)
-    site.operate(follow("deploy/balancer.md", "Reload it"))
-    site.operate([opening], values)
+    values = {"broker-b": "broker-d", " --virtual-ip <second virtual IP>": "", " keepalived": ""}
+    site.operate(follow(BROKERS, "Add a Raft group on new machines"), values | with_small_disk("broker-d"))
     use_new_name(week, "broker-d")
-    drain, *_ = follow(BROKERS, "Remove brokers")
-    site.operate([drain], values)
-    for machine in site.spares:
-        site.shell(machine, "systemctl stop mqbroker")
+    site.operate(follow(BROKERS, "Remove brokers"), values)
+
+
+def with_small_disk(name: str) -> dict[str, str]:
+    """Edits the files of a new Raft group between `initCluster` and `apply`."""
+    return {"--out cluster\n": "--out cluster\n" + small_disk(f"cluster/*/etc/trireme/{name}.conf")}
 
 
 def use_new_name(week: Week, name: str) -> None:

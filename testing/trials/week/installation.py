@@ -8,19 +8,13 @@ from handbook.manual import follow, step_of
 
 from .applications import groups_of
 from .history import KINDS, topic_of
-from .site import Site, disk_of
+from .site import ADMIN_SOCKET, Site, disk_of
 from .waiting import need
 
 TYPES = dict(zip(KINDS, ("NORMAL", "FIFO", "DELAY", "TRANSACTION"), strict=True))
 # The only broker settings that differ from the generated ones. The files are in proportion to the disks. No message
 # expires within the run, so only early deletion keeps retention at work.
-SMALL_DISK = step_of(
-    "a small disk",
-    "each machine, set in /etc/trireme/broker-*.conf",
-    "mappedFileSizeCommitLog=6291456\nmappedFileSizeConsumeQueue=60000\ncleanFileForciblyEnable=true\n",
-).commands
-# The event `failed-checks` changes HAProxy's checks through its socket, which the generated file does not allow.
-INSTALL_BALANCER = "sed -i '/stats socket/s/$/ level admin/' ~/load-balancer/haproxy.cfg\n~/load-balancer/install"
+SMALL_DISK = "mappedFileSizeCommitLog=6291456\nmappedFileSizeConsumeQueue=60000\ncleanFileForciblyEnable=true\n"
 # A gRPC consumer would otherwise block an ordered queue for 10 s after each failure, which hides shorter pauses.
 RETRIES = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000]}}'
 # Just above diskSpaceCleanForciblyRatio.
@@ -50,10 +44,23 @@ def start_cluster(site: Site, allows_plain_clients: bool) -> None:
     site.operate(follow(INSTALL, "Install the package"))
     files = follow(OPTIONS, "Use a load balancer") if site.has_balancer else follow(INSTALL, "Write the files")
     plain = {"--out": "--allow-plain-clients --out"} if allows_plain_clients else {}
-    site.operate(files, plain | {" --data-dir /data/mq": "", "~/load-balancer/install": INSTALL_BALANCER})
-    services = {" keepalived": ""} if site.has_balancer else {}
-    site.operate(follow(INSTALL, "Start the servers"), services | {"systemctl": f"{SMALL_DISK}systemctl"})
+    site.operate(files, plain | {" --data-dir /data/mq": ""})
+    # These are the printed steps, because release 0.7.0 has no `apply`.
+    services = "mqnamesrv mqbroker" if site.has_balancer else "mqnamesrv mqbroker keepalived"
+    for machine in site.servers:
+        site.shell(site.workstation, f"scp -r cluster/{machine.name} {machine.name}:")
+        site.shell(machine, f"~/{machine.name}/install\n{small_disk('/etc/trireme/broker-*.conf')}")
+        site.shell(machine, f"systemctl enable --now {services}")
+    if site.has_balancer:
+        site.shell(site.workstation, "scp -r cluster/load-balancer lb:")
+        site.shell(site.balancer, f"cd ~/load-balancer\n{ADMIN_SOCKET} haproxy.cfg\n./install")
+        site.shell(site.balancer, "systemctl restart haproxy")
+    site.shell(site.workstation, "cluster/admin/create-example\n[ ! -e cluster/apply ] || cluster/apply --done all")
     site.operate(follow(INSTALL, "Check the cluster"))
+
+
+def small_disk(files: str) -> str:
+    return step_of("a small disk", f"any machine, set in {files}", SMALL_DISK).commands
 
 
 def fill_disk(machine: Machine) -> None:

@@ -14,6 +14,12 @@ from .waiting import WAIT_SECONDS, Stuck
 
 # Between the limits of 85 and 90 % there is room for a new segment of each Raft group.
 DISK_MIB = 600
+# The event `failed-checks` changes HAProxy's checks through its socket, which the generated file does not allow.
+ADMIN_SOCKET = "sed -i '/stats socket/s/$/ level admin/'"
+# The edit is taken back, because it would conflict with the next change of the file.
+APPLY_WITH_ADMIN_SOCKET = f"""{ADMIN_SOCKET} cluster/load-balancer/haproxy.cfg
+cluster/apply
+sed -i 's/ level admin$//' cluster/load-balancer/haproxy.cfg"""
 
 
 def disk_of(machine: Machine) -> Path:
@@ -35,6 +41,8 @@ class Site:
         self.ports = (10911, 10921, 10931) if has_balancer else (10911,)
         # What this site has in place of the manual's examples.
         self.values = {"Topic:orders,Group:billing": "'Topic:orders*,Group:billing*'"}
+        if has_balancer:
+            self.values["cluster/apply"] = APPLY_WITH_ADMIN_SOCKET
         mount_memory(Path("/run/netns"), 1)
         mount_memory(home / "machines", 4096)
         run("ip", "link", "set", "lo", "up")
