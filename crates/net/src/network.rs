@@ -152,10 +152,10 @@ impl Network {
         }
     }
 
-    /// Whether this is an address of this host: only then can a socket be bound to it.
+    /// Whether this is an address of this host.
     pub fn has_ip(&self, ip: IpAddr) -> bool {
         match self {
-            Self::Tcp => UdpSocket::bind((ip, 0)).is_ok(),
+            Self::Tcp => is_local(ip),
             Self::Memory { host, .. } => ip == *host || ip.is_loopback(),
             Self::Tls { under, .. } => under.has_ip(ip),
         }
@@ -188,6 +188,16 @@ impl Network {
 
 /// An address that no host has. Source: RFC 3849.
 const DOCUMENTATION_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
+
+/// Whether this machine has an address. A bind alone proves nothing: with `ip_nonlocal_bind`, Linux binds any address.
+fn is_local(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        // The kernel finds no route from a foreign source address.
+        ip @ IpAddr::V4(_) => UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, 9))).is_ok(),
+        // A local destination is its own source. Source: RFC 6724, 5, rule 1.
+        IpAddr::V6(_) => outward_ip(Ipv6Addr::UNSPECIFIED.into(), ip) == Some(ip),
+    }
+}
 
 /// The address from which this machine would reach `far`.
 fn outward_ip(any: IpAddr, far: IpAddr) -> Option<IpAddr> {
@@ -294,6 +304,13 @@ fn take_port(address: SocketAddr) -> io::Result<TcpListener> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_machine_has_its_loopback_address_and_no_foreign_one() {
+        assert!(Network::Tcp.has_ip(Ipv4Addr::LOCALHOST.into()));
+        assert!(!Network::Tcp.has_ip(Ipv4Addr::new(203, 0, 113, 77).into()));
+        assert!(!Network::Tcp.has_ip(DOCUMENTATION_V6.into()));
+    }
 
     #[tokio::test]
     async fn every_address_means_both_families() {
