@@ -18,7 +18,10 @@ use crate::config::{Identity, LiveConfig};
 use crate::error::BrokerError;
 use crate::feature::Service;
 use crate::grpc::{GrpcEndpoint, GrpcParts, LocalBroker, LocalParts};
-use crate::lifecycle::{announcement, host_names, housekeeping, planned_stop, request_rows, services};
+use crate::health::ProcessHealth;
+use crate::lifecycle::{
+    announcement, host_names, housekeeping, liveness, planned_stop, readiness, request_rows, services,
+};
 use crate::log::LogPorts;
 use crate::metrics;
 use crate::name_server::{Registrar, RegistrarParts, keep_reporting_waits};
@@ -149,7 +152,9 @@ impl Broker {
             dispatch.start(&tasks);
             host_names::start(&tasks, &parts);
             announcement::start(&tasks, &parts, &forwarder);
-            router.serve(Arc::new(dispatch.clone()));
+            tasks.until_stopped("readiness", readiness::watch(Arc::clone(&parts)));
+            tasks.until_stopped("liveness", liveness::serve_checks(Arc::clone(&parts)));
+            router.serve(Arc::new(dispatch.clone()), Arc::clone(&parts.health));
             let registration = Tasks::new();
             let (config, reporter) = (Arc::clone(&parts.config), network.clone());
             registration.until_stopped("report waits", async move {
@@ -253,12 +258,14 @@ impl Broker {
             parts.features.iter().for_each(|feature| feature.stop_begins());
             parts.log.gather();
             if parts.log.has_peers() {
+                let forwarder = self.dispatch.forwarder();
                 tokio::select! {
                     biased;
                     () = shutdown.hurried() => {}
-                    () = planned_stop::hand_over(&parts, self.dispatch.forwarder(), &self.listeners) => {}
+                    () = planned_stop::hand_over(&parts, forwarder, &self.listeners, self.grpc.as_deref()) => {}
                 }
             }
+            parts.health.close();
             self.registration.stop(TASKS_STOP).await;
             match self.grpc.and_then(Arc::into_inner) {
                 Some(endpoint) => endpoint.stop().await,
@@ -288,7 +295,10 @@ pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Durati
     let (config, runtime, network) =
         (Arc::clone(&first.config), first.machine.clone(), first.network.clone());
     let local = brokers.iter().map(|broker| broker.local.clone()).collect();
-    let mut endpoint = GrpcEndpoint::start(GrpcParts { config, runtime, network, push_polling_max }, local);
+    let health =
+        Arc::new(ProcessHealth(brokers.iter().map(|broker| Arc::clone(&broker.parts.health)).collect()));
+    let mut endpoint =
+        GrpcEndpoint::start(GrpcParts { config, runtime, network, health, push_polling_max }, local);
     for broker in brokers.iter_mut() {
         broker.router.serve_grpc(endpoint.connections());
         broker.grpc_addr = endpoint.listen(&broker.parts.config.get(), &broker.parts.network).unwrap_or_else(|error| {

@@ -22,6 +22,7 @@ mod feature;
 mod floor;
 mod forced_recovery;
 mod grpc;
+mod health;
 mod held;
 mod import_command;
 mod legacy_format;

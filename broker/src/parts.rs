@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, OnceLock};
 
@@ -31,6 +30,7 @@ use crate::delay::{DelayFeature, DelayProgress};
 use crate::error::BrokerError;
 use crate::feature::Features;
 use crate::floor::Floor;
+use crate::health::Health;
 use crate::lite::LiteFeature;
 use crate::log::raft::{GroupClock, IntegrityStatus, LogStart, RaftReplica, ReplicaAddresses, VersionTable};
 use crate::log::{self, BrokerLog, LogPorts, Opened, Opening, OperationError};
@@ -162,8 +162,8 @@ pub struct BrokerParts {
     pub(crate) shared_config: Arc<SharedConfig>,
     /// The address of the metrics page, if it is served.
     pub(crate) metrics_address: OnceLock<SocketAddr>,
-    /// Whether a planned stop is about to close the ports, so that the broker no longer counts as ready.
-    pub(crate) is_closing: AtomicBool,
+    /// What balancers and probes are told.
+    pub(crate) health: Arc<Health>,
     /// The start time of the broker, in milliseconds since 1970.
     pub(crate) started_ms: i64,
 }
@@ -354,7 +354,7 @@ impl BrokerParts {
                 runtime.clone(),
             )),
             metrics_address: OnceLock::new(),
-            is_closing: AtomicBool::new(false),
+            health: Arc::default(),
             started_ms: runtime.unix_ms(),
             repeated_sends,
             writer,

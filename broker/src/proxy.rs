@@ -12,6 +12,7 @@ use runtime::Runtime;
 use crate::config::{Config, LiveConfig};
 use crate::error::BrokerError;
 use crate::grpc::{GrpcEndpoint, GrpcParts};
+use crate::health::{Health, ProcessHealth, Readiness};
 
 /// How long a stop waits for the task that reloads certificates.
 const TASKS_STOP: Duration = Duration::from_secs(5);
@@ -21,6 +22,7 @@ const TASKS_STOP: Duration = Duration::from_secs(5);
 pub struct Proxy {
     endpoint: GrpcEndpoint,
     address: SocketAddr,
+    health: Arc<Health>,
     tasks: Tasks,
 }
 
@@ -32,7 +34,10 @@ impl Proxy {
         let (network, tasks) = (tls.over(network), Tasks::new());
         tls.watch(&tasks, &runtime);
         config.name_servers().iter().for_each(|server| network.resolver().prefetch(server));
+        let health = Arc::new(Health::default());
+        health.set(Readiness::Ready);
         let parts = GrpcParts {
+            health: Arc::new(ProcessHealth(vec![Arc::clone(&health)])),
             push_polling_max: None,
             config: Arc::new(LiveConfig::new(config.clone())),
             runtime,
@@ -41,7 +46,7 @@ impl Proxy {
         let mut endpoint = GrpcEndpoint::start(parts, Vec::new());
         let address =
             endpoint.listen(&config, &network).map_err(|error| BrokerError::Grpc(Arc::new(error)))?;
-        Ok(Self { endpoint, address: address.expect("the port was checked"), tasks })
+        Ok(Self { endpoint, address: address.expect("the port was checked"), health, tasks })
     }
 
     /// The address that clients connect to.
@@ -52,6 +57,7 @@ impl Proxy {
     /// Answers the calls that wait, and sends clients to other endpoints.
     pub async fn stop(self) {
         self.endpoint.drain();
+        tokio::time::sleep_until(self.health.close()).await;
         self.endpoint.stop().await;
         self.tasks.stop(TASKS_STOP).await;
     }

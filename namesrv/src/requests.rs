@@ -54,7 +54,7 @@ impl Handler for Requests {
         }
     }
 
-    fn http2(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+    fn http(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let reason = "a gRPC client has connected to a name server; give it a broker's grpcServerPort";
         self.refused(begun.peer(), &reason);
         None

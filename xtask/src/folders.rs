@@ -15,6 +15,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "clock_advance",
             "catch_up",
             "stats",
+            "health",
             "request",
             "consumer_offset",
             "feature",

@@ -1,7 +1,6 @@
 //! The requests of operators about a Raft group: its state, its members, its leader.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use ::diagnostics::GROUP_VIEW;
 use protocol::body::Body;
@@ -67,10 +66,9 @@ fn status(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
     Ok(response.with_ext(GROUP_VIEW, &serde_json::to_string(&replica.view()).expect("it has no maps")))
 }
 
-/// READY: whether this replica votes, has caught up and knows the consumers, so that another one may be restarted. Load balancers
-/// read its role too.
-async fn ready(parts: Arc<BrokerParts>, request: Request) -> Answer {
-    if parts.is_closing.load(Ordering::Relaxed) {
+/// Checks that this replica votes, has caught up and knows the consumers, so that another one may be restarted.
+pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> {
+    if parts.health.is_closing() {
         return Err(BrokerError::NotReady { what: "is shutting down" });
     }
     if let Some(replica) = parts.log.replica()
@@ -78,7 +76,12 @@ async fn ready(parts: Arc<BrokerParts>, request: Request) -> Answer {
     {
         return Err(BrokerError::NotReady { what });
     }
-    parts.clients.until_copied().await?;
+    parts.clients.until_copied().await
+}
+
+/// READY. The balancer files of releases up to 0.7.0 read the role too.
+async fn ready(parts: Arc<BrokerParts>, request: Request) -> Answer {
+    check_ready(&parts).await?;
     let role = if parts.log.is_leader() { own_fields::LEADER } else { own_fields::FOLLOWER };
     let response = success().with_ext(own_fields::ROLE, role);
     if !request.command.ext_fields.contains(RESTORED) {

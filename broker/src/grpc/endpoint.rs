@@ -5,13 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::Tasks;
-use futures_util::future::join_all;
+use daemon::{Tasks, health_check};
+use futures_util::future::{BoxFuture, join_all};
 use grpc::{Connections, Endpoint, Ends, GrpcError, Limits, MessagingService, Server, ServerConfig};
-use net::Network;
+use net::{Begun, Network};
 use tokio::sync::watch;
 
-use super::cluster::{Cluster, LocalBroker};
+use super::cluster::LocalBroker;
 use super::refusals::report_refusals;
 use super::session::{Services, Session};
 use super::shared::{GrpcParts, Shared};
@@ -19,6 +19,8 @@ use crate::config::Config;
 
 /// How long a stop waits for the endpoint's own tasks.
 const TASKS_STOP: Duration = Duration::from_secs(5);
+/// How often a process that is cut off asks its clients to reconnect. They return until their balancer has noticed.
+const DISMISS_PERIOD: Duration = Duration::from_secs(2);
 /// Beyond the longest body: names, properties, and the other fields of a message.
 const AROUND_BODY_BYTES: usize = 1 << 20;
 /// The shortest limit for a message. Source: gRPC's clients, which send up to 4 MiB whatever the server's limit is.
@@ -29,6 +31,11 @@ const MESSAGES_IN_BUDGET_MIN: usize = 16;
 impl Endpoint for Services {
     fn connected(&self, ends: Ends) -> Arc<dyn MessagingService> {
         Arc::new(Session::new(self.clone(), ends))
+    }
+
+    fn http1(&self, begun: Begun) -> BoxFuture<'static, ()> {
+        let health = Arc::clone(&self.shared.parts.health);
+        health_check::serve(begun, health)
     }
 
     fn refused(&self, peer: SocketAddr, reason: &dyn Display) {
@@ -42,7 +49,7 @@ pub(crate) struct GrpcEndpoint {
     connections: Connections,
     /// Those that could be opened.
     ports: Vec<Server>,
-    cluster: Arc<Cluster>,
+    shared: Arc<Shared>,
     tasks: Tasks,
     stopping: watch::Sender<bool>,
 }
@@ -68,9 +75,12 @@ impl GrpcEndpoint {
         if shared.cluster.local_brokers().next().is_none() {
             tasks.until_stopped("reports of refusals", report_refusals(Arc::clone(&shared)));
         }
-        let cluster = Arc::clone(&shared.cluster);
         let connections = Connections::new(Arc::new(services), limits);
-        Self { connections, ports: Vec::new(), cluster, tasks, stopping }
+        tasks.until_stopped(
+            "gRPC clients without a leader",
+            shed_clients(Arc::clone(&shared), connections.clone()),
+        );
+        Self { connections, ports: Vec::new(), shared, tasks, stopping }
     }
 
     /// Serves connections that another port has accepted.
@@ -78,9 +88,17 @@ impl GrpcEndpoint {
         self.connections.clone()
     }
 
-    /// Fails health checks from now on.
+    /// Fails `grpc.health.v1` from now on.
     pub(crate) fn drain(&self) {
         self.connections.drain();
+    }
+
+    /// Stops delivering messages if no broker of the process is ready, so that its virtual IP is about to leave. A later response would
+    /// go into a dead connection, and hide its messages. Sends and acknowledgements continue.
+    pub(crate) fn refuse_receives_unless_ready(&self) {
+        if !self.shared.parts.health.is_ready() {
+            self.shared.refuses_receives.send_replace(true);
+        }
     }
 
     /// Opens the port that a configuration names, unless it is open. Returns its address; `None` if it names none.
@@ -108,10 +126,22 @@ impl GrpcEndpoint {
     /// Answers what waits, and sends clients to other endpoints.
     pub(crate) async fn stop(self) {
         self.stopping.send_replace(true);
+        self.shared.refuses_receives.send_modify(|_| {});
         self.connections.stop();
         join_all(self.ports.into_iter().map(Server::stop)).await;
         self.tasks.stop(TASKS_STOP).await;
-        self.cluster.stop().await;
+        self.shared.cluster.stop().await;
+    }
+}
+
+/// Asks clients to reconnect while the process is cut off: many balancers keep the connections of a target that fails its checks.
+async fn shed_clients(shared: Arc<Shared>, connections: Connections) {
+    loop {
+        shared.parts.runtime.grid().sleep(DISMISS_PERIOD).await;
+        if shared.parts.health.sheds_clients() {
+            connections.dismiss();
+            shared.refuses_receives.send_modify(|_| {});
+        }
     }
 }
 

@@ -37,6 +37,9 @@ const INVISIBLE_MS_MIN: i64 = 10_000;
 /// How long an empty response waits that another receive with its attempt id would get at once.
 const SAME_ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long the empty response to a simple consumer waits while receives are refused. The consumer asks again at once.
+const REFUSED_PAUSE: Duration = Duration::from_millis(500);
+
 /// A request, checked.
 struct Receive {
     pop: Pop,
@@ -154,6 +157,15 @@ async fn pop(client: &Arc<GrpcClient>, mut asked: Box<Receive>) -> Outcome<Deliv
         drop(Box::pin(tokio::time::timeout(REGISTRATION_WAIT_MAX, reporting)).await);
     }
     loop {
+        if *shared.refuses_receives.borrow() {
+            if asked.renewals.is_some() {
+                // After an error, a push consumer asks again in a second, and so notices that the address has moved.
+                return refused(Code::InternalServerError, "the endpoint is shutting down; receive again");
+            }
+            let pause = REFUSED_PAUSE.min(asked.polling);
+            Box::pin(tokio::time::sleep(pause)).await;
+            break;
+        }
         let popped = sources::pop(client, &route, &mut asked.pop, (until, asked.names_broker)).await?;
         let Some((broker, answer)) = popped else { break };
         let mut messages = asked.pop.messages(&answer, &broker);

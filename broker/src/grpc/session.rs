@@ -388,7 +388,7 @@ mod tests {
         let (config, runtime, network) =
             (Arc::clone(&parts.config), parts.runtime.clone(), parts.network.clone());
         let shared = Shared::new(
-            GrpcParts { config, runtime, network, push_polling_max: None },
+            GrpcParts { config, runtime, network, health: Arc::default(), push_polling_max: None },
             local,
             watch::channel(false).1,
         );

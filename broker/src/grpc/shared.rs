@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::authenticator::Authenticator;
 use super::cluster::{Cluster, LocalBroker};
 use crate::config::LiveConfig;
+use crate::health::ProcessHealth;
 use crate::stats::RecentRefusals;
 
 /// The number of counters for turns. Groups that share one still take turns.
@@ -24,6 +25,7 @@ pub(crate) struct GrpcParts {
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) runtime: Runtime,
     pub(crate) network: Network,
+    pub(crate) health: Arc<ProcessHealth>,
     /// A shorter limit for the long polls of push consumers, which wait for them when they shut down.
     pub(crate) push_polling_max: Option<Duration>,
 }
@@ -42,6 +44,8 @@ pub(super) struct Shared {
     pub(super) own_refusals: RecentRefusals,
     /// True once the endpoint stops.
     pub(super) stopping: watch::Receiver<bool>,
+    /// True once new receives are refused. Each notification ends the receives that wait.
+    pub(super) refuses_receives: watch::Sender<bool>,
 }
 
 impl Shared {
@@ -55,12 +59,23 @@ impl Shared {
             authenticator,
             turns: Turns::default(),
             stopping,
+            refuses_receives: watch::Sender::new(false),
         }
     }
 
     /// Where the endpoint records refused requests: at the first broker of this process, or in a table of its own in `mqproxy`.
     pub(super) fn refusals(&self) -> &RecentRefusals {
         self.cluster.local_brokers().next().map_or(&self.own_refusals, |broker| broker.dispatch.refusals())
+    }
+
+    /// Returns when a receive must end, so that its client asks another endpoint.
+    pub(super) async fn ends_receives(&self) {
+        let mut refuses = self.refuses_receives.subscribe();
+        let has_ended = *refuses.borrow() || *self.stopping.borrow();
+        if !has_ended {
+            // This holds the sender.
+            let _ = refuses.changed().await;
+        }
     }
 
     /// Comes when the endpoint stops.

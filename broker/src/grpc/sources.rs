@@ -64,8 +64,7 @@ pub(super) async fn pop(
     tokio::select! {
         biased;
         popped = popping => popped,
-        // The client asks another endpoint.
-        () = client.shared.stops() => refused(Code::MessageNotFound, "the endpoint is shutting down"),
+        () = client.shared.ends_receives() => refused(Code::MessageNotFound, "the endpoint is shutting down, or has no leader"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Whether a running broker is alive, for the service manager's watchdog.
+//! Whether a running broker is alive, for the service manager's watchdog and for liveness checks.
 //!
 //! Only what a restart may cure counts. A replica without a leader is alive, and so is one that copies its group's log or waits for
 //! an operator.
@@ -12,6 +12,11 @@ use crate::parts::BrokerParts;
 const APPEND_MAX: Duration = Duration::from_secs(1);
 /// How often such an append is looked at.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// Probes the broker for each liveness check. Never returns.
+pub(crate) async fn serve_checks(parts: Arc<BrokerParts>) {
+    parts.health.serve_probes(|| probe(&parts)).await;
+}
 
 /// Returns when the log's thread has run, the locks that requests take were free, and no append hangs.
 pub(crate) async fn probe(parts: &Arc<BrokerParts>) {

@@ -3,12 +3,12 @@
 //! A producer sends to the address that it knows as id 0 until it fetches its routes again, and no answer of a
 //! broker makes it do that earlier. Without this wait all of its sends would fail until then. Through a group's address a
 //! producer may be connected to any replica, so each one that stops has the routes name the leader, and waits in the same way.
-//! gRPC clients have no other address to go to. So if the group's address is a virtual IP on this machine, it leaves last.
+//! gRPC clients have no other address to go to. So the replica then serves until its virtual IP or its balancer has left it.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::grpc::GrpcEndpoint;
 use crate::log::raft::RaftReplica;
 use crate::parts::BrokerParts;
 use crate::request::{Forwarder, Listeners};
@@ -21,18 +21,32 @@ const QUIET: Duration = Duration::from_millis(1_000);
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
 /// The most leadership transfers of one stop: a group that is stopped as a whole would otherwise pass the leadership in a circle.
 const TRANSFERS_MAX: u32 = 2;
-/// How long a stop waits for a virtual IP to leave. keepalived needs three failed checks, which are a second apart or more.
+/// How long a stop waits for a virtual IP to leave. keepalived needs up to three failed checks, which are a second apart or more.
 const ADDRESS_LEAVES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Returns when the broker may stop.
-pub(crate) async fn hand_over(parts: &BrokerParts, forwarder: &Forwarder, listeners: &Listeners) {
+pub(crate) async fn hand_over(
+    parts: &BrokerParts,
+    forwarder: &Forwarder,
+    listeners: &Listeners,
+    grpc: Option<&GrpcEndpoint>,
+) {
     redirect_remoting_clients(parts, forwarder).await;
-    release_virtual_ip(parts, listeners).await;
+    // A failed check moves a virtual IP, and makes some balancers reset connections. So the remoting clients leave first.
+    let noticed_at = parts.health.close();
+    release_virtual_ip(parts, listeners, grpc).await;
+    let left = noticed_at.saturating_duration_since(tokio::time::Instant::now());
+    if !left.is_zero() {
+        tracing::info!(
+            ?left,
+            "serving until the load balancer has noticed that /readyz fails; a second signal ends the wait"
+        );
+        tokio::time::sleep(left).await;
+    }
 }
 
-/// Fails the readiness check, and serves until the group's address has left this machine. A move resets the connections, so it
-/// must not come before the remoting clients have left.
-async fn release_virtual_ip(parts: &BrokerParts, listeners: &Listeners) {
+/// Serves until the group's address has left this machine.
+async fn release_virtual_ip(parts: &BrokerParts, listeners: &Listeners, grpc: Option<&GrpcEndpoint>) {
     let config = parts.config.get();
     let Ok(ip) = config.raft.group_address.trim().parse().map(|address: SocketAddr| address.ip()) else {
         return;
@@ -45,9 +59,9 @@ async fn release_virtual_ip(parts: &BrokerParts, listeners: &Listeners) {
     if parts.network.has_ip(ip) {
         listeners.reset_connections_to(ip);
     }
-    parts.is_closing.store(true, Ordering::Relaxed);
     let give_up = parts.runtime.now() + ADDRESS_LEAVES_WITHIN.min(config.raft.hand_over_wait.duration());
     while parts.runtime.now() < give_up && parts.network.has_ip(ip) {
+        grpc.into_iter().for_each(GrpcEndpoint::refuse_receives_unless_ready);
         tokio::time::sleep(LOOK).await;
     }
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
+use daemon::health_check;
 use net::{Begun, Network};
 use protocol::{RemotingCommand, RequestCode};
 use raft_rules::diagnose;
@@ -17,6 +18,7 @@ use super::reply::refusal;
 use super::safe_failure::SafeFailure;
 use crate::config::Config;
 use crate::error::BrokerError;
+use crate::health::Health;
 use crate::log::raft::Waiting;
 
 /// Descriptors that are reserved for the store's files and the broker's own connections.
@@ -31,6 +33,7 @@ const FAST_PORT_BELOW: u16 = 2;
 #[derive(Default)]
 pub(crate) struct Router {
     serving: OnceLock<Arc<dyn Handler>>,
+    health: OnceLock<Arc<Health>>,
     /// Serves clients that speak gRPC.
     grpc: OnceLock<grpc::Connections>,
     /// Tells an operator why the broker does not open.
@@ -45,8 +48,8 @@ impl std::fmt::Debug for Router {
 
 impl Router {
     /// Serves requests from now on.
-    pub(crate) fn serve(&self, handler: Arc<dyn Handler>) {
-        let first = self.serving.set(handler).is_ok();
+    pub(crate) fn serve(&self, handler: Arc<dyn Handler>, health: Arc<Health>) {
+        let first = self.health.set(health).is_ok() && self.serving.set(handler).is_ok();
         assert!(first, "a broker is opened once");
     }
 
@@ -74,11 +77,23 @@ impl Router {
 }
 
 impl Handler for Router {
-    fn http2(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+    fn takes_http(&self, first: &[u8]) -> bool {
+        net::is_http1(first) || net::is_http2(first)
+    }
+
+    fn http(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        if begun.is_http1() {
+            // Until the broker is open, it is alive and not ready.
+            let health: Arc<Health> = self.health.get().cloned().unwrap_or_default();
+            return Some(health_check::serve(begun, health));
+        }
         Some(Box::pin(self.grpc.get()?.clone().serve(begun)))
     }
 
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
+        if let Some(health) = self.health.get().filter(|_| requests.iter().any(carries_messages)) {
+            health.add_client(connection);
+        }
         match self.serving.get() {
             Some(handler) => handler.handle(connection, requests),
             None => {
@@ -97,10 +112,23 @@ impl Handler for Router {
     }
 
     fn closed(&self, connection: &Arc<Connection>) {
+        if let Some(health) = self.health.get() {
+            health.remove_client(connection);
+        }
         if let Some(handler) = self.serving.get() {
             handler.closed(connection);
         }
     }
+}
+
+fn carries_messages(request: &RemotingCommand) -> bool {
+    use RequestCode::{
+        LitePullMessage, PopMessage, PullMessage, SendBatchMessage, SendMessage, SendMessageV2,
+    };
+    matches!(
+        request.request_code(),
+        Some(SendMessage | SendMessageV2 | SendBatchMessage | PullMessage | LitePullMessage | PopMessage)
+    )
 }
 
 /// The servers of one broker.

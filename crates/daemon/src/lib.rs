@@ -7,6 +7,7 @@ pub mod config;
 mod error;
 mod fatal;
 pub mod flags;
+pub mod health_check;
 pub mod home;
 mod java_options;
 mod log_guard;

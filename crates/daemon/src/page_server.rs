@@ -17,6 +17,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use net::{Accepted, Acceptor, Network, Stream};
 use runtime::Runtime;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::error::DaemonError;
 use crate::tasks::Tasks;
@@ -133,14 +134,28 @@ async fn accept(mut acceptor: Acceptor, pages: Pages, tasks: Tasks) {
 async fn serve(stream: Stream, pages: &Pages) {
     let peer = stream.peer();
     let (reader, writer) = stream.into_split();
-    let answer = async |request: Request<Incoming>| Ok::<_, Infallible>(answer_to(&request, pages).await);
+    let answer = |request: Request<Incoming>| async move { answer_to(&request, pages).await };
+    serve_request(tokio::io::join(reader, writer), peer, answer).await;
+}
+
+/// Responds to one request within the limits, and closes the connection.
+pub(crate) async fn serve_request<F: Future<Output = Response<Full<Bytes>>>>(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    peer: SocketAddr,
+    respond: impl Fn(Request<Incoming>) -> F,
+) {
+    let answer = move |request: Request<Incoming>| {
+        let response = respond(request);
+        async move { Ok::<_, Infallible>(response.await) }
+    };
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .keep_alive(false)
+        .half_close(true)
         .auto_date_header(false)
-        .serve_connection(TokioIo::new(tokio::io::join(reader, writer)), service_fn(answer));
+        .serve_connection(TokioIo::new(stream), service_fn(answer));
     match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%peer, %error, "failed to serve an HTTP request"),
@@ -160,7 +175,11 @@ async fn answer_to(request: &Request<Incoming>, pages: &Pages) -> Response<Full<
     }
 }
 
-fn response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+pub(crate) fn response(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

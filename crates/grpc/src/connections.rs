@@ -6,6 +6,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
 use net::Begun;
 use tokio::sync::watch;
@@ -15,6 +16,9 @@ use crate::call::Ends;
 use crate::http2::{Connection, End};
 use crate::service::{Endpoint, MessagingService};
 use crate::standard::Health;
+
+/// How long the calls of a dismissed client may continue. A request waits for a leader for 2 s.
+const DISMISSED_CALLS_MAX: Duration = Duration::from_millis(2_500);
 
 /// The limits of requests.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +42,7 @@ pub struct Connections {
     message_bytes_max: usize,
     budget: Arc<Account>,
     health: Health,
+    /// Each notification asks the connected clients to go.
     stopping: watch::Sender<bool>,
 }
 
@@ -55,6 +60,9 @@ impl Connections {
 
     /// Serves a connection until it ends.
     pub async fn serve(self, begun: Begun) {
+        if begun.is_http1() {
+            return self.endpoint.http1(begun).await;
+        }
         let (peer, stop) = (begun.peer(), self.stopping.subscribe());
         if !begun.is_http2() {
             self.endpoint.refused(peer, &"this is the gRPC port, and the client speaks another protocol");
@@ -69,7 +77,10 @@ impl Connections {
         };
         // In the future itself it would need room twice: as an argument, and where it is polled.
         let end = serve(Box::new(Connection::new(begun, calls)), stop).await;
-        tracing::debug!(%peer, %end, "connection ended");
+        match end {
+            Some(end) => tracing::debug!(%peer, %end, "connection ended"),
+            None => tracing::debug!(%peer, "closing connection: its client was asked to reconnect"),
+        }
     }
 
     /// The bytes of the budget that are in use, without the first 32 KiB or so of each connection.
@@ -88,6 +99,11 @@ impl Connections {
         self.health.drain();
     }
 
+    /// Asks the connected clients to reconnect, and closes their connections soon. New connections are served.
+    pub fn dismiss(&self) {
+        self.stopping.send_modify(|_| {});
+    }
+
     /// Asks all clients to go.
     pub fn stop(&self) {
         self.health.stop();
@@ -95,14 +111,20 @@ impl Connections {
     }
 }
 
-async fn serve(mut connection: Box<Connection>, mut stop: watch::Receiver<bool>) -> End {
+/// Returns `None` if a dismissed client still has open calls, such as its telemetry stream.
+async fn serve(mut connection: Box<Connection>, mut stop: watch::Receiver<bool>) -> Option<End> {
+    if *stop.borrow() {
+        stop.mark_changed();
+    }
     tokio::select! {
         biased;
-        end = poll_fn(|cx| connection.poll(cx)) => return end,
-        _ = stop.wait_for(|stop| *stop) => {}
+        end = poll_fn(|cx| connection.poll(cx)) => return Some(end),
+        _ = stop.changed() => {}
     }
     connection.stop();
-    poll_fn(|cx| connection.poll(cx)).await
+    let ended = poll_fn(|cx| connection.poll(cx));
+    let is_stopping = *stop.borrow();
+    if is_stopping { Some(ended.await) } else { tokio::time::timeout(DISMISSED_CALLS_MAX, ended).await.ok() }
 }
 
 /// What the calls of one connection need.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use net::Begun;
 
 use crate::call::{Call, Ends};
 use crate::error::GrpcError;
@@ -44,6 +45,11 @@ pub enum Admission {
 pub trait Endpoint: Send + Sync + Debug + 'static {
     /// A client has connected. Its service is dropped when the connection has ended and its calls too.
     fn connected(&self, ends: Ends) -> Arc<dyn MessagingService>;
+
+    /// Serves a client that begins with a GET or HEAD request of HTTP/1. By default its connection is closed.
+    fn http1(&self, _begun: Begun) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
 
     /// A connection is closed before its first call, because of what its client sent or for a limit.
     fn refused(&self, _peer: SocketAddr, _reason: &dyn Display) {}

@@ -44,6 +44,11 @@ impl Begun {
         Self { first, reader, writer, peer, local }
     }
 
+    /// Whether the client may send a GET or HEAD request of HTTP/1.
+    pub fn is_http1(&self) -> bool {
+        is_http1(&self.first)
+    }
+
     /// Whether the client may speak HTTP/2.
     pub fn is_http2(&self) -> bool {
         is_http2(&self.first)
@@ -58,6 +63,13 @@ impl Begun {
     pub fn local(&self) -> SocketAddr {
         self.local
     }
+}
+
+/// Whether a client that begins with these bytes may send a GET or HEAD request of HTTP/1, as a health check does. The first byte
+/// already rules out TLS, HTTP/2 and a remoting frame, which would be longer than a GiB.
+pub fn is_http1(first: &[u8]) -> bool {
+    let begins = |method: &[u8]| first.starts_with(method) || method.starts_with(first);
+    !first.is_empty() && (begins(b"GET ") || begins(b"HEAD "))
 }
 
 /// Whether a client that begins with these bytes may speak HTTP/2.

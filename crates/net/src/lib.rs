@@ -14,7 +14,7 @@ mod stream;
 mod tls;
 
 pub use acceptor::{Accepted, Acceptor, Place};
-pub use begun::{Begun, is_http2};
+pub use begun::{Begun, is_http1, is_http2};
 pub use memory::{Link, MemoryNetwork};
 pub use names::{DnsFault, Resolver, connect_tcp};
 pub use network::{Listener, Network};

@@ -218,6 +218,9 @@ impl Listener {
     }
 
     /// The same port, which agrees on `protocol` with clients that ask for it during their TLS handshake. Source: RFC 7301.
+    ///
+    /// Such a port tells protocols apart by their first bytes. So it gets plain [health checks](crate::is_http1) even if it enforces
+    /// TLS, and must serve nothing else on those connections.
     pub fn speaking(self, protocol: &'static str) -> Self {
         match self {
             Self::Tls { under, tls } => Self::Tls { under, tls: tls.speaking(protocol) },

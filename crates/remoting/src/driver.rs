@@ -47,8 +47,8 @@ enum End {
     /// A frame was begun and not completed in time.
     Unfinished,
     Frame(FrameError),
-    /// The peer speaks HTTP/2.
-    Http2,
+    /// The peer speaks HTTP.
+    Http,
     Socket(io::Error),
     Panicked,
 }
@@ -86,10 +86,10 @@ pub(crate) async fn serve(
         ending.handler.refused(peer, &reason);
     }
     match end {
-        End::Http2 => {
+        End::Http => {
             let (begun, handler) = (driver.into_begun(), Arc::clone(&ending.handler));
             drop(ending);
-            if let Some(served) = begun.and_then(|begun| handler.http2(begun)) {
+            if let Some(served) = begun.and_then(|begun| handler.http(begun)) {
                 served.await;
             }
         }
@@ -330,7 +330,8 @@ impl Driver {
             event_loop_tick::after_connection();
         }
         if let Some(error) = malformed {
-            return Err(if self.inbound.is_http2() { End::Http2 } else { End::Frame(error) });
+            let is_http = self.handler.takes_http(self.inbound.unframed());
+            return Err(if is_http { End::Http } else { End::Frame(error) });
         }
         let limits = self.connection.limits();
         let has_room = self.memory.note_unfinished(self.inbound.buffered(), limits);

@@ -23,9 +23,13 @@ pub trait Handler: Send + Sync + 'static {
     /// command. Commands left in `requests` are dropped.
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>);
 
-    /// Serves a client that begins with the preface of HTTP/2 instead of a request, on the task of its connection, which counts as
-    /// ended. `None` closes it.
-    fn http2(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+    /// Whether [`Self::http`] gets a client that sends these bytes in place of a frame.
+    fn takes_http(&self, first: &[u8]) -> bool {
+        net::is_http2(first)
+    }
+
+    /// Serves a client that speaks HTTP, on the task of its connection, which counts as ended. `None` closes it.
+    fn http(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let _ = begun;
         None
     }

@@ -68,9 +68,9 @@ impl Inbound {
         self.buffer.len()
     }
 
-    /// Whether this is the beginning of a connection of HTTP/2, and no frame.
-    pub(crate) fn is_http2(&self) -> bool {
-        net::is_http2(&self.buffer)
+    /// The bytes that are in no frame.
+    pub(crate) fn unframed(&self) -> &[u8] {
+        &self.buffer
     }
 
     /// Everything that was read and is in no frame.

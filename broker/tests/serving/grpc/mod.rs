@@ -6,6 +6,7 @@ mod cluster;
 mod connecting;
 mod consuming;
 mod failover;
+mod health;
 mod leases;
 mod lite;
 mod recorded;

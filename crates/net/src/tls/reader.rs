@@ -113,7 +113,7 @@ impl TlsReader {
                 buffer.set_filled(before);
                 self.session.begin(Connection::Server(server.begin()?));
             }
-            Some(_) if server.mode() == TlsMode::Enforcing => {
+            Some(_) if !server.accepts_plain(read) => {
                 buffer.set_filled(before);
                 self.session.enter(Phase::Failed);
                 server.note_plain(self.peer.address());

@@ -17,6 +17,7 @@ use super::identity::Identity;
 use super::server_name::{RestoringVerifier, restoring_provider};
 use super::stream::TlsStream;
 use super::trust::{Trust, TrustedCertificates, Verifier};
+use crate::begun::is_http1;
 use crate::stream::Stream;
 
 /// Which connections a port accepts.
@@ -85,6 +86,11 @@ impl ServerTls {
 
     pub(super) fn mode(&self) -> TlsMode {
         self.shared.mode
+    }
+
+    /// Whether a plain connection that begins with these bytes is accepted.
+    pub(super) fn accepts_plain(&self, first: &[u8]) -> bool {
+        self.mode() == TlsMode::Permissive || (self.protocol.is_some() && is_http1(first))
     }
 
     pub(super) fn begin(&self) -> io::Result<ServerConnection> {

@@ -38,7 +38,7 @@ impl Connection {
     }
 
     /// Closes the connection with a TCP reset. Only then does RocketMQ's Java client 4.9 fail its open requests at once.
-    pub(crate) fn reset(&self) {
+    pub fn reset(&self) {
         self.writing.lock().socket.iter().for_each(WriteHalf::reset);
         self.close();
     }

@@ -1,0 +1,191 @@
+//! What a broker tells balancers and probes, and what it knows of them (docs/adr/0091). `lifecycle` supplies the verdicts.
+//!
+//! Always true: a broker whose readiness was not checked recently neither disconnects a client nor delays its shutdown.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::health_check::{Checked, Verdict};
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::{Mutex, RwLock};
+use remoting::Connection;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// How long a readiness check shows that a balancer watches. AWS checks every 30 s by default.
+const CHECK_COUNTS_FOR: Duration = Duration::from_secs(35);
+/// How long a liveness check waits for the probe.
+const ALIVE_WITHIN: Duration = Duration::from_secs(4);
+/// How long a cut-off replica keeps a new client: its request waits for a leader for 2 s, and then fails with the reason.
+const NEW_CLIENT_KEPT_FOR: Duration = Duration::from_millis(2_500);
+
+/// Whether a broker can serve clients.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    /// It should get no new clients, but may still forward for those that it has.
+    #[default]
+    Unready,
+    /// It has had no leader for longer than an election takes.
+    CutOff,
+    Ready,
+    /// It is ready, and leads.
+    Leading,
+}
+
+/// The health of one broker, or of `mqproxy`.
+#[derive(Debug, Default)]
+pub(crate) struct Health {
+    state: Mutex<State>,
+    /// The remoting connections that have carried messages, by id, and since when.
+    clients: RwLock<BTreeMap<u64, (Arc<Connection>, Instant)>>,
+    probe_wanted: Notify,
+    probe_passed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    readiness: Readiness,
+    is_closing: bool,
+    has_probe: bool,
+    /// When each drain time was last asked for. These are whole seconds, up to 30.
+    drains: BTreeMap<Duration, Instant>,
+}
+
+impl Health {
+    pub(crate) fn set(&self, readiness: Readiness) {
+        self.state.lock().readiness = readiness;
+    }
+
+    /// Fails readiness checks from now on. Returns the time at which every balancer will have noticed.
+    pub(crate) fn close(&self) -> Instant {
+        self.state.lock().is_closing = true;
+        Instant::now() + self.drain().unwrap_or_default()
+    }
+
+    /// Whether a planned stop is about to close the ports.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.state.lock().is_closing
+    }
+
+    /// Whether a balancer has checked the readiness recently.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.drain().is_some()
+    }
+
+    /// Whether this replica is cut off, and a balancer would give its clients another one.
+    pub(crate) fn sheds_clients(&self) -> bool {
+        self.is_watched() && self.state.lock().readiness == Readiness::CutOff
+    }
+
+    /// Records a connection that carries messages. Those of operators' tools are never reset.
+    pub(crate) fn add_client(&self, connection: &Arc<Connection>) {
+        if !self.clients.read().contains_key(&connection.id()) {
+            self.clients.write().insert(connection.id(), (Arc::clone(connection), Instant::now()));
+        }
+    }
+
+    pub(crate) fn remove_client(&self, connection: &Connection) {
+        self.clients.write().remove(&connection.id());
+    }
+
+    /// Makes the remoting clients reconnect.
+    pub(crate) fn reset_clients(&self) {
+        let clients: Vec<_> = self.clients.read().values().cloned().collect();
+        for (connection, since) in clients {
+            if since.elapsed() >= NEW_CLIENT_KEPT_FOR {
+                connection.reset();
+            }
+        }
+    }
+
+    /// Runs `probe` for liveness checks, one at a time, so that probes do not pile up behind a lock that hangs. Never returns.
+    pub(crate) async fn serve_probes<F: Future<Output = ()>>(&self, probe: impl Fn() -> F) {
+        self.state.lock().has_probe = true;
+        loop {
+            self.probe_wanted.notified().await;
+            probe().await;
+            self.probe_passed.notify_waiters();
+        }
+    }
+
+    /// The longest time that a recent check has asked for.
+    fn drain(&self) -> Option<Duration> {
+        let state = self.state.lock();
+        state.drains.iter().rev().find(|(_, at)| at.elapsed() < CHECK_COUNTS_FOR).map(|(drain, _)| *drain)
+    }
+
+    fn verdict(&self) -> Verdict {
+        let state = self.state.lock();
+        match state.readiness {
+            _ if state.is_closing => Err("stopping"),
+            Readiness::Unready | Readiness::CutOff => Err("not ready"),
+            Readiness::Ready => Ok("ready"),
+            Readiness::Leading => Ok("ready, leader"),
+        }
+    }
+}
+
+impl Checked for Health {
+    fn readiness(&self, drain: Duration) -> Verdict {
+        self.state.lock().drains.insert(drain, Instant::now());
+        self.verdict()
+    }
+
+    fn liveness(&self) -> BoxFuture<'_, Verdict> {
+        Box::pin(async move {
+            // A broker that starts has nothing to probe yet, and one that closes may have stopped the probe's task.
+            let has_probe = self.state.lock().has_probe;
+            if has_probe && !self.is_closing() {
+                let passed = self.probe_passed.notified();
+                self.probe_wanted.notify_one();
+                timeout(ALIVE_WITHIN, passed).await.map_err(|_| "stalled")?;
+            }
+            Ok("alive")
+        })
+    }
+}
+
+/// The health of all brokers of a process. One ready broker makes it ready, so that a Raft group without a leader does not take gRPC
+/// away from the others.
+#[derive(Debug, Default)]
+pub(crate) struct ProcessHealth(pub(crate) Vec<Arc<Health>>);
+
+impl ProcessHealth {
+    pub(crate) fn is_ready(&self) -> bool {
+        self.0.iter().any(|health| health.verdict().is_ok())
+    }
+
+    pub(crate) fn sheds_clients(&self) -> bool {
+        !self.is_ready() && self.0.iter().any(|health| health.sheds_clients())
+    }
+}
+
+impl Checked for ProcessHealth {
+    fn readiness(&self, drain: Duration) -> Verdict {
+        // Every broker records the check, because any of them may be the last to stop.
+        let ready = self.0.iter().filter(|health| health.readiness(drain).is_ok()).count();
+        if ready > 0 { Ok("ready") } else { Err("not ready") }
+    }
+
+    fn liveness(&self) -> BoxFuture<'_, Verdict> {
+        let verdicts = join_all(self.0.iter().map(|health| health.liveness()));
+        Box::pin(async move { verdicts.await.into_iter().find(Result::is_err).unwrap_or(Ok("alive")) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_is_alive_while_it_starts_and_not_while_a_probe_hangs() {
+        let process = ProcessHealth(vec![Arc::default(), Arc::default()]);
+        assert_eq!(process.liveness().await, Ok("alive"));
+        tokio::select! {
+            biased;
+            () = process.0[1].serve_probes(std::future::pending::<()>) => unreachable!(),
+            verdict = process.liveness() => assert_eq!(verdict, Err("stalled")),
+        }
+    }
+}
