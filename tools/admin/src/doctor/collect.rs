@@ -382,6 +382,7 @@ impl Server<'_> {
 fn failure(error: &AdminError) -> Failure {
     let kind = match error {
         AdminError::Remoting(RemotingError::Closed { .. }) => FailureKind::Closed,
+        AdminError::Remoting(RemotingError::ConnectTimeout { .. }) => FailureKind::Unreachable,
         AdminError::Remoting(_) => FailureKind::Down,
         _ if error.is(ResponseCode::ServiceNotAvailable) => FailureKind::Down,
         _ if error.is_denial() => FailureKind::Denied,

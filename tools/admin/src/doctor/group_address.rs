@@ -1,12 +1,18 @@
 //! Tries the address of a Raft group, as RocketMQ's remoting clients would use it.
 
+use std::time::Duration;
+
 use daemon::Properties;
+use net::{Network, Resolver};
 use protocol::own_fields::{EXTERNAL_ADDRESS, GROUP_ADDRESS, GROUP_EXTERNAL_ADDRESS};
 use protocol::{RemotingCommand, RequestCode};
 
 use super::collect::Server;
 use super::snapshot::{Broker, Failure};
 use crate::session::Session;
+
+/// The doctor has just connected to the replicas, so their names need no new lookup.
+const LOOKUP_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A group's address that does not lead to its group.
 #[derive(Debug, Clone)]
@@ -16,6 +22,8 @@ pub(super) struct BadAddress {
     pub address: String,
     /// Which broker responded there.
     pub reached: Result<String, Failure>,
+    /// Whether a replica of the group runs on this machine. Some balancers cannot be reached from their own targets.
+    pub is_tried_from_replica: bool,
 }
 
 /// Tries the address for the side that this program is on: the other one need not be reachable from here.
@@ -38,7 +46,22 @@ pub(super) async fn try_address(session: &Session, broker: &Broker) -> Option<Ba
             .map(|key| there.get(key).unwrap_or_default());
         format!("{name} of cluster {cluster}, at {host}:{port}")
     });
-    Some(BadAddress { key, address: address.to_owned(), reached })
+    Some(BadAddress {
+        key,
+        address: address.to_owned(),
+        reached,
+        is_tried_from_replica: runs_here(broker).await,
+    })
+}
+
+async fn runs_here(broker: &Broker) -> bool {
+    for process in &broker.processes {
+        let addresses = Resolver::System.addresses(&process.address, LOOKUP_AGE_MAX).await;
+        if addresses.iter().any(|address| Network::Tcp.has_ip(address.ip())) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether a broker with these settings belongs to a group. Another installation may have the same names.

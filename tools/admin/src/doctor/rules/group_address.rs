@@ -4,11 +4,14 @@ use super::Exam;
 use crate::doctor::finding::Severity::Error;
 use crate::doctor::finding::Subject;
 use crate::doctor::group_address::BadAddress;
+use crate::doctor::snapshot::FailureKind;
 
 pub(super) fn check(exam: &mut Exam<'_>) {
     let snapshot = exam.snapshot;
     for broker in &snapshot.brokers {
-        let Some(BadAddress { key, address, reached }) = &broker.bad_address else { continue };
+        let Some(BadAddress { key, address, reached, is_tried_from_replica }) = &broker.bad_address else {
+            continue;
+        };
         let subject = Subject::broker(&broker.name);
         match reached {
             Ok(other) => {
@@ -22,13 +25,25 @@ pub(super) fn check(exam: &mut Exam<'_>) {
                 let mut failovers = known.filter_map(|known| known.replication.failover_ago_ms);
                 let is_changing =
                     failovers.any(|ms| ms < exam.patience_ms) || broker.restarted_within(exam.patience_ms);
-                let summary = "its address does not respond: RocketMQ's remoting clients cannot send";
-                exam.add(Error.once(!is_changing), "group-address", subject, summary)
+                let remedy = format!(
+                    "start keepalived, the load balancer or the Service, or correct {key} on every replica."
+                );
+                let (summary, advice) = if *is_tried_from_replica {
+                    let advice = format!(
+                        "run the doctor on a client's machine: some load balancers cannot be reached from their own targets. \
+                         If it fails there too, {remedy}"
+                    );
+                    ("its address does not respond to this machine, which runs a replica", advice)
+                } else {
+                    ("its address does not respond: RocketMQ's remoting clients cannot send", remedy)
+                };
+                // Such a balancer loses the packets. It does not refuse the connection.
+                let may_serve_clients = *is_tried_from_replica
+                    && matches!(failure.kind, FailureKind::Unreachable | FailureKind::TimedOut);
+                exam.add(Error.once(!is_changing && !may_serve_clients), "group-address", subject, summary)
                     .evidence(format!("{key} is {address}"))
                     .evidence(&failure.text)
-                    .advice(format!(
-                        "start keepalived, the load balancer or the Service, or correct {key} on every replica."
-                    ));
+                    .advice(advice);
             }
         }
     }

@@ -21,13 +21,16 @@ async fn an_address_that_is_closed_or_leads_to_another_broker_is_reported() {
             .await;
         }
     };
-    for (address, summary) in [
-        (format!("127.0.0.1:{}", free_port()), "does not respond"),
-        (cluster.address(3), "leads to broker broker-b"),
+    // The doctor runs on the replicas' machine, where a balancer may be silent although it serves clients.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    for (address, severity, summary) in [
+        (silent.local_addr().unwrap().to_string(), "note", "does not respond to this machine"),
+        (format!("127.0.0.1:{}", free_port()), "error", "does not respond"),
+        (cluster.address(3), "error", "leads to broker broker-b"),
     ] {
         set(address).await;
         until(async || {
-            let finding = cluster.expect("error", "group-address").await;
+            let finding = cluster.expect(severity, "group-address").await;
             if text(&finding, "summary").contains(summary) { Ok(()) } else { Err(finding) }
         })
         .await;
