@@ -178,8 +178,7 @@ fn of_keepalived(plan: &Plan, set: &MachineSet, position: usize) -> Vec<File> {
     let priority = 200 - 40 * position;
     let text =
         filled!("keepalived.conf", virtual_ip = virtual_ip, router_id = router_id, priority = priority);
-    let peers = set.hosts().filter(|host| *host != set.machines[position].host);
-    let check = filled!("trireme-ready", ports = plan.ports(set), peers = joined(peers, " "));
+    let check = filled!("trireme-ready", ports = plan.ports(set));
     vec![
         File::public("etc/keepalived/keepalived.conf", text),
         File::public("etc/keepalived/virtual-ip.nft", filled!("virtual-ip.nft", virtual_ip = virtual_ip)),

@@ -35,8 +35,15 @@ const TEMPLATES: [&str; 15] = [
 ];
 
 /// The files whose settings or commands have changed since. An edited one needs a merge.
-const OUTDATED: [&str; 6] =
-    ["/install", "/create-example", "/keepalived.conf", "/trireme-ready", "/haproxy.cfg", "/resets.nft"];
+const OUTDATED: [&str; 7] = [
+    "/install",
+    "/create-example",
+    "/keepalived.conf",
+    "/trireme-ready",
+    "/haproxy.cfg",
+    "/resets.nft",
+    "/virtual-ip.nft",
+];
 
 /// Returns the checksums that the release would have recorded. `former` has the files of its plan, from today's templates.
 ///
@@ -64,7 +71,17 @@ fn is_untouched(found: &str, today: &File) -> bool {
     let is_script = found.starts_with("#!");
     let mut values = found.lines().filter(|line| variable_start(line).is_some() && !line.starts_with('#'));
     TEMPLATES.contains(&checksum(&fixed_lines(found)).as_str())
-        && (is_script || values.all(|line| today.text.lines().any(|wanted| wanted == line)))
+        && (is_script || values.all(|line| today.text.lines().any(|wanted| has_same_values(line, wanted))))
+}
+
+/// Compares a line of the release with one of today. HAProxy's lines have other options by now.
+fn has_same_values(line: &str, today: &str) -> bool {
+    match variable_start(line) {
+        Some("server ") => {
+            format!("{today} ").starts_with(&format!("{} ", line.trim_end_matches(" no-check")))
+        }
+        _ => line == today || line == "backend brokers",
+    }
 }
 
 /// The text without its values, and without the repetitions for several machines and Raft groups.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -191,7 +193,7 @@ fn a_broker_reads_the_settings_of_the_checklist_and_of_every_option() {
     let unit = workstation.settings("a/etc/systemd/system/mqbroker.service.d/stores.conf");
     assert_eq!(unit.get("RequiresMountsFor"), Some("/data/mq/broker-a /data/mq/broker-b /data/mq/broker-c"));
     let haproxy = workstation.read("load-balancer/haproxy.cfg");
-    assert!(haproxy.contains("server d d:10931\n") && !haproxy.contains("mq0"), "{haproxy}");
+    assert!(haproxy.contains("server d d:10931 check") && !haproxy.contains("mq0"), "{haproxy}");
 }
 
 #[test]
@@ -377,25 +379,25 @@ fn mqadmin_finds_its_name_servers_user_and_certificate_authority_without_a_login
 }
 
 #[test]
-#[cfg(target_os = "linux")]
-fn a_slow_broker_loses_the_virtual_ip_only_to_a_ready_peer_and_no_probe_outlives_the_check() {
+fn the_check_of_keepalived_follows_readyz_and_asks_an_earlier_release_with_mqadmin() {
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --virtual-ip 10.0.0.9"));
     let script = workstation.read("mq0/usr/libexec/keepalived/trireme-ready");
-    let frozen = "exec sleep 3600";
-    for (own, peer, status) in [
-        ("echo ready", frozen, 0),
-        ("false", "echo ready", 1),
-        (frozen, "echo ready", 1),
-        ("sleep 2; echo ready", frozen, 0),
+    for (response, mqadmin, status) in [
+        ("HTTP/1.0 200 OK\r\n", "false", 0),
+        ("HTTP/1.0 503 Service Unavailable\r\n", "true", 1),
+        ("", "true", 0),
+        ("", "false", 1),
     ] {
-        let stub = format!("sh -c 'case $2 in 127.*) {own};; *) {peer};; esac'");
-        let mut script = script.replace("/usr/bin/mqadmin", &stub);
-        if own == frozen {
-            // The peer responds in time however busy this machine is.
-            script = script.replace("-u 4 -t $seconds", "-u 4");
-        }
-        // Each probe inherits this descriptor, so the output ends only when all of them have ended.
-        let ended = Command::new("bash").args(["-c", &format!("exec 9>&1\n{script}")]).output().unwrap();
-        assert_eq!(ended.status.code(), Some(status), "{own}, {peer}");
+        let broker = TcpListener::bind("127.0.0.1:0").unwrap();
+        let script = script
+            .replace("8081", &broker.local_addr().unwrap().port().to_string())
+            .replace("/usr/bin/mqadmin", mqadmin)
+            .replace("-t 1.8", "");
+        let mut check = Command::new("bash").args(["-c", &script]).spawn().unwrap();
+        let (mut connection, _) = broker.accept().unwrap();
+        assert!(BufReader::new(&connection).lines().any(|line| line.unwrap().is_empty()));
+        connection.write_all(response.as_bytes()).unwrap();
+        drop(connection);
+        assert_eq!(check.wait().unwrap().code(), Some(status), "{response}, {mqadmin}");
     }
 }

@@ -210,7 +210,7 @@ fn new_machines_share_the_balancer_up_to_the_limit_of_raft_groups() {
     let steps = workstation.init("--group-hosts a,b,c --groups 3").out;
     assert_in_order(&steps, &["raftGroupAddress -v ''", "restart haproxy", "-v lb:10911", "addBroker"]);
     let haproxy = workstation.read("load-balancer/haproxy.cfg");
-    assert!(haproxy.contains("server a a:10941\n") && !haproxy.contains("mq0:10941"), "{haproxy}");
+    assert!(haproxy.contains("server a a:10941 check") && !haproxy.contains("mq0:10941"), "{haproxy}");
     assert!(workstation.read("load-balancer/resets.nft").contains("10941"));
     workstation.assert_settings("a/etc/trireme/broker-d.conf", &[("metricsPromExporterPort", "5561")]);
     workstation.init("--group-hosts d,e,f --groups 3");
