@@ -108,9 +108,13 @@ def install() -> list[Step]:
         Step("mqadmin is in the path", "workstation", "ln -sf /opt/trireme/bin/mq* /usr/bin"),
         Step("the files are written", "workstation", "mqadmin initCluster --hosts mq0,mq1,mq2 --out cluster"),
         Step("the brokers bear a busy machine", "workstation", PATIENT),
+        Step("the owner keeps a copy", "workstation", "cp -a cluster safe"),
         apply,
         Step("a message is sent", "mq1", eventually(send)),
         Step("it is stored", "mq2", eventually("mqadmin tail Greetings --exit | grep -x hello")),
+        Step("the owner deletes a user", "mq0", "mqadmin deleteUser -b broker-a -u example"),
+        Step("the copy renews the certificates", "workstation", "mqadmin initCluster --out safe\nsafe/apply --yes"),
+        Step("the user stays deleted", "mq0", "mqadmin listUser -b broker-a > users\n! grep ^example users"),
     ]
 
 

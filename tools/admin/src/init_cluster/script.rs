@@ -30,10 +30,17 @@ impl Script {
         }
     }
 
-    /// A script of the directory, for the workstation.
-    pub fn here(&mut self, title: &str, path: &str) {
+    /// Commands whose effect the operator may take back later. The machine remembers the title, so that a copy of the directory
+    /// from before `apply` does not repeat them.
+    pub fn once(&mut self, host: &str, title: &str, commands: &str) {
+        self.print(&format!("On {host}, {title}"), commands);
+        self.step("once_on", &[host], title, commands);
+    }
+
+    /// The same for a script of the directory, which runs on the workstation.
+    pub fn once_here(&mut self, host: &str, title: &str, path: &str) {
         self.print(&format!("Here, {title}"), &format!("{}/{path}", self.out));
-        self.step("here", &[], title, path);
+        self.step("once_here", &[host], &format!("from the workstation, {title}"), path);
     }
 
     pub fn copy(&mut self, hosts: &[&str]) {

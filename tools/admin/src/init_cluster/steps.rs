@@ -306,23 +306,28 @@ impl<'a> Steps<'a> {
     }
 
     fn finish(&mut self, added: &[&Group]) {
+        let host = self.plan.main_host();
         if self.tasks.has(&Task::Found) {
-            self.script.here("create the user and the topic of the examples", "admin/create-example");
+            self.script.once_here(
+                host,
+                "create the user and the topic of the examples",
+                "admin/create-example",
+            );
         }
         for Group { name, .. } in added {
-            let commands = [
-                format!("mqadmin updateBrokerConfig -b {name} -k brokerPermission -v 4"),
-                format!("mqadmin addBroker -b {name} --keepOrder"),
-            ];
-            self.administer(
+            let commands = format!(
+                "mqadmin updateBrokerConfig -b {name} -k brokerPermission -v 4\nmqadmin addBroker -b {name} --keepOrder"
+            );
+            self.script.once(
+                host,
                 &format!("copy the users, topics and consumer groups to {name}, and open it"),
-                commands,
+                &commands,
             );
         }
         let restart = ["systemctl try-restart mqconsole"];
         self.script.on(&self.hosts_with_changed("console/"), "restart the console if it runs", restart);
         if self.tasks.has(&Task::StartConsole) {
-            self.administer("start the console", ["systemctl enable --now mqconsole".to_owned()]);
+            self.script.once(host, "start the console", "systemctl enable --now mqconsole");
         }
     }
 
