@@ -45,9 +45,6 @@ def live(plan: Plan) -> Outcome:
     stuck = []
     try:
         site.download(plan.installed)
-        if plan.has_balancer:
-            # The manual's steps for the balancer need the files that this release writes.
-            site.download(plan.upgrade, site.workstation)
         install(site, plan.clients)
         go_through(week, ["start", *plan.events, "space"], periods)
     except Stuck as error:
