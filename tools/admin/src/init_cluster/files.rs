@@ -82,7 +82,13 @@ fn of_prometheus(plan: &Plan) -> [File; 2] {
 
 fn of_balancer(plan: &Plan, host: &str) -> [File; 4] {
     [
-        File::script("install", filled!("install-balancer")),
+        File::script(
+            "install",
+            filled!(
+                "install-balancer",
+                removed = joined(plan.removed.iter().map(|(name, _)| file_name_of(name)), " ")
+            ),
+        ),
         File::public("haproxy.cfg", haproxy::configuration(plan, host)),
         File::public("resets.nft", haproxy::resets(plan)),
         File::public("resets.conf", haproxy::RESETS_UNIT),

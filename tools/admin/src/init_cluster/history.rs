@@ -15,7 +15,7 @@ pub(super) const HISTORY_FILE: &str = ".history";
 /// In a machine's directory: what a release without versions had last generated there.
 pub(super) const ADOPTED_FILE: &str = ".adopted";
 
-/// Adds the versions to the records of this run, and gives them to each machine.
+/// Adds the versions to the records of this run, and gives them to each machine and balancer.
 pub(super) fn record(
     directory: &mut Directory,
     plan: &Plan,
@@ -34,7 +34,8 @@ pub(super) fn record(
         versions =
             joined(versions.split_whitespace().chain([&*checksum(&format!("{versions}{contents}"))]), " ");
     }
-    for host in plan.hosts() {
+    let balancers = plan.balancers();
+    for host in plan.hosts().chain(balancers.iter().map(|(_, directory)| directory.as_str())) {
         let mut history = Properties::from_iter([("cluster", &plan.id), ("versions", &versions)]);
         for (path, _) in &update.unmerged {
             if let Some(own) = path.strip_prefix(&format!("{host}/")) {

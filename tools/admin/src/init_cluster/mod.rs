@@ -82,6 +82,8 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
             (revision::first(call.given)?, Passwords::create(&mut directory)?)
         }
     };
+    let mut tasks = Tasks::unfinished(&mut directory)?;
+    tasks.restore_replicas(&mut plan)?;
     let (expiry, authority) = match call.given.value("certificates") {
         Some(source) => certificates::copy(&mut directory, &plan, former, Path::new(source)).await?,
         None => {
@@ -105,7 +107,6 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let mut update = update::update(&mut directory, &records, &former_files, files::all(&plan, &passwords))?;
     history::record(&mut directory, &plan, &records, &mut update)?;
 
-    let mut tasks = Tasks::unfinished(&mut directory)?;
     match former {
         Some(former) => tasks.add_changes(former, &plan, &update.changed),
         None => tasks.add_installation(&plan),

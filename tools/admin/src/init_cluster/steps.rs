@@ -97,7 +97,7 @@ impl<'a> Steps<'a> {
                     "This run has the certificates of the new authority. Continue only if every machine and every application uses\n\
                      the ca.pem of the last run.",
                 ),
-                Task::RemoveGroup { group, hosts } => {
+                Task::RemoveGroup { group, hosts, .. } => {
                     // The installation takes the group out of the options, and a machine that leaves disables its service.
                     let host = hosts.iter().find(|host| !tasks.is_retired(host)).unwrap_or(&hosts[0]);
                     let runs = match plan.set_of(host) {
@@ -139,7 +139,7 @@ impl<'a> Steps<'a> {
     fn stop_leaving_machines(&mut self) {
         let Self { plan, tasks, script, .. } = self;
         for task in &tasks.open {
-            let Task::RemoveGroup { group, hosts } = task else { continue };
+            let Task::RemoveGroup { group, hosts, .. } = task else { continue };
             let leaving = hosts.iter().filter(|host| plan.set_of(host).is_none() && !tasks.is_retired(host));
             let stop = [
                 "systemctl disable --now mqbroker",

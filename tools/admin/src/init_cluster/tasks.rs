@@ -33,10 +33,11 @@ pub(super) enum Task {
         number: u32,
     },
     AddGroup(String),
-    /// `hosts` begins with a voter.
+    /// `hosts` begins with a voter, and `numbers` has the replica of each.
     RemoveGroup {
         group: String,
         hosts: Vec<String>,
+        numbers: Vec<u32>,
     },
     /// The machine's service gets other Raft groups.
     Regroup(String),
@@ -83,6 +84,24 @@ impl Tasks {
         tasks.open.extend(directory.read(POSTPONED_FILE)?.map(Task::Postponed));
         directory.remove(POSTPONED_FILE.to_owned());
         Ok(tasks)
+    }
+
+    /// A Raft group that is added again before its removal has finished may still run. So it gets its former replicas.
+    pub fn restore_replicas(&self, plan: &mut Plan) -> anyhow::Result<()> {
+        for task in &self.open {
+            let Task::RemoveGroup { group, hosts, numbers } = task else { continue };
+            let Some(set) = plan.group(group).map(|group| group.set) else { continue };
+            for machine in &mut plan.sets[set].machines {
+                let former = hosts.iter().zip(numbers).find(|(host, _)| **host == machine.host);
+                machine.number = former.map(|(_, number)| *number).with_context(|| {
+                    format!(
+                        "the removal of {group} from {} is not finished: finish it with apply, or call it off on the same machines",
+                        hosts.join(",")
+                    )
+                })?;
+            }
+        }
+        Ok(())
     }
 
     pub fn file(&self) -> anyhow::Result<File> {
@@ -140,12 +159,19 @@ impl Tasks {
             former.sets_behind(host).for_each(|set| self.add_for(set, Task::Reroute, is_changed));
         }
         for group in &plan.groups {
-            self.add(Task::AddGroup(group.name.clone()), former.group(&group.name).is_none());
+            let returns = self
+                .open
+                .iter()
+                .any(|task| matches!(task, Task::RemoveGroup { group: name, .. } if *name == group.name));
+            self.add(Task::AddGroup(group.name.clone()), former.group(&group.name).is_none() && !returns);
         }
         for group in former.groups.iter().filter(|group| plan.group(&group.name).is_none()) {
             let sets = [former.voters(group)].into_iter().chain(former.standbys(group));
-            let hosts = sets.flat_map(MachineSet::hosts).map(str::to_owned).collect();
-            self.open.insert(Task::RemoveGroup { group: group.name.clone(), hosts });
+            let (hosts, numbers) = sets
+                .flat_map(|set| &set.machines)
+                .map(|machine| (machine.host.clone(), machine.number))
+                .unzip();
+            self.open.insert(Task::RemoveGroup { group: group.name.clone(), hosts, numbers });
         }
         self.open
             .retain(|task| !matches!(task, Task::RemoveGroup { group, .. } if plan.group(group).is_some()));

@@ -144,7 +144,10 @@ fn a_removed_group_leaves_the_others_their_ports_and_its_store_to_no_new_group()
     workstation.init("--remove-group broker-f");
     workstation.assert_refused("--remove-group broker-c", "last Raft group");
     workstation.assert_refused("--remove-group broker-x", "no Raft group");
-    assert!(!workstation.init("--broker-names broker-c,broker-b").out.contains("drainBroker -b broker-b"));
+    workstation.assert_refused("--broker-names broker-c,broker-d", "on the same machines");
+    workstation.init("--group-hosts a,b,c --broker-names broker-d");
+    assert!(workstation.read("a/etc/default/mqbroker").contains("dLegerSelfId=n3"));
+    assert!(!workstation.init("--broker-names broker-c,broker-b").out.contains("Broker -b broker-b"));
     workstation.assert_settings("mq0/etc/trireme/broker-b.conf", &[("listenPort", "10921")]);
 }
 
