@@ -9,6 +9,7 @@ from .operating import KEYS, REPLACE
 BEGIN_CONSUMER = f". cluster/application/env\n{JAVA} Consume > received 2> consumer.log < /dev/null &"
 ADD_USER = "useradd -m -p '*' deputy\necho 'deputy ALL=(root) NOPASSWD: ALL' > /etc/sudoers.d/deputy"
 FILES = "cat /etc/trireme/*.conf /etc/rocketmq/* /etc/default/{mqbroker,trireme*}"
+FLOWS = "latest=$(tail -n 1 sent)" + eventually("grep -x $latest received")
 # The script and its ssh end while the second machine restarts.
 INTERRUPT = f"""
 setsid cluster/apply --yes --done 1 &> interrupted &
@@ -27,6 +28,15 @@ def changes_nothing(title: str, reason: str, machines: str = SERVERS) -> list[St
         Step("the files are noted", machines, f"{FILES} > noted"),
         here(title, refused("cluster/apply --yes", reason)),
         Step("the files are the same", machines, f"{FILES} | cmp - noted"),
+    ]
+
+
+def planned(steps: list[Step]) -> list[Step]:
+    """The producer repeats a failed send, so only its log shows the failure."""
+    return [
+        here("the failed sends so far are noted", "cp sends.log earlier.log"),
+        *steps,
+        here("no send has failed since", "diff earlier.log sends.log"),
     ]
 
 
@@ -74,13 +84,19 @@ def groups() -> list[Step]:
     ]
 
 
-def replacement() -> list[Step]:
+def machine_down() -> list[Step]:
     [renew] = follow(KEYS, "Renew the certificates")
     return [
         Step("the preferred leader loses power", "mq0", "", loses_machine=True),
         without_apply(renew),
         *changes_nothing("apply starts while a machine is down", "failed on mq0", "mq1 and mq2"),
         Step("no other machine may stop", "mq1", refused("mqadmin waitForReplica --others -t 1", "do not stop")),
+        here("the producer has recovered", FLOWS),
+    ]
+
+
+def replacement() -> list[Step]:
+    return [
         *on("mq3", follow(INSTALL, "Install the package")),
         *follow(REPLACE, "A machine with another name"),
         Step("the new machine leads", "mq3", eventually("mqadmin raftStatus -b mq3:10911 | grep ^.Role.LEADER")),
@@ -103,10 +119,11 @@ def changes() -> list[Step]:
         *application(),
         here("a consumer begins", BEGIN_CONSUMER),
         here("a producer begins", BEGIN_SENDS),
-        *keys(),
-        *groups(),
-        *replacement(),
-        *standbys(),
-        here("no send has failed", END_SENDS),
+        *planned(keys()),
+        *planned(groups()),
+        *machine_down(),
+        *planned(replacement()),
+        *planned(standbys()),
+        here("the producer ends", END_SENDS),
         here("the consumer has every message", eventually("! grep -vxFf received sent") + "wc -l sent received"),
     ]
