@@ -32,8 +32,10 @@ impl Feature for AuthFeature {
                     user = name,
                     entries,
                     max = ENTRIES_MAX,
-                    "a migrated account has too many rules, so its user gets none: grant prefixes with mqadmin createAcl"
+                    "an account is not migrated, because it needs too many rules: shorten it and restart the broker, or create its \
+                     user with mqadmin createUser and createAcl"
                 );
+                continue;
             }
             changes.push(UserChange::Create { user }.into());
             changes.extend(acl.map(|acl| PolicyChange::Update { user: name, acl }.into()));

@@ -51,8 +51,8 @@ pub(super) async fn delete(requests: &AuthRequests, user: String) -> Answer {
         return Ok(success());
     }
     Ok(success().with_remark(format!(
-        "the user is deleted, but the files of {} could not be checked: make sure that neither initAuthenticationUser nor \
-         migrateAuthFromV1Enabled creates the user there",
+        "the user is deleted, but the files of {} could not be checked. If initAuthenticationUser or migrateAuthFromV1Enabled \
+         names the user there, it returns with its old password: correct those files before that replica starts or leads",
         unchecked.join(", ")
     )))
 }
