@@ -25,7 +25,7 @@ use std::sync::Arc;
 use protocol::RequestCode;
 
 pub(crate) use self::diagnostics::{sample_machine, sample_queues};
-pub(crate) use self::raft::{RESTORED, check_ready};
+pub(crate) use self::raft::{RESTORED, check_ready, has_lost_leader};
 pub(crate) use self::shared_config::follow as follow_shared_config;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Row, Run, header_fields};

@@ -9,6 +9,7 @@ use protocol::header::{
     RaftTransferLeaderRequestHeader, RaftUpdateReplicaRequestHeader, ZONE_NAME,
 };
 use protocol::{RequestCode, own_fields};
+use raft_log::{Freshness, Role};
 
 use crate::config::number_of;
 use crate::error::BrokerError;
@@ -76,7 +77,20 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
     {
         return Err(BrokerError::NotReady { what });
     }
+    if has_lost_leader(parts) {
+        return Err(BrokerError::NotReady { what: "does not hear from its leader" });
+    }
     parts.clients.until_copied().await
+}
+
+/// Whether this follower has heard no leader for longer than a lease. Without a majority, it keeps following one that has exited.
+pub(crate) fn has_lost_leader(parts: &BrokerParts) -> bool {
+    let Some(log) = parts.raft_log() else { return false };
+    let role = log.status().borrow().role;
+    // The lag comes last, because it may read the disk.
+    role == Role::Follower
+        && matches!(log.freshness(), Freshness::CutOff | Freshness::Unknown)
+        && log.lag().silence > parts.config.get().raft.election_max.duration()
 }
 
 /// READY. The balancer files of releases up to 0.7.0 read the role too.

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::admin::check_ready;
+use crate::admin::{check_ready, has_lost_leader};
 use crate::health::Readiness;
 use crate::log::Leadership;
 use crate::log::raft::RaftReplica;
@@ -15,6 +15,8 @@ use crate::parts::BrokerParts;
 const FAILING_PERIOD: Duration = Duration::from_millis(50);
 const WATCHED_PERIOD: Duration = Duration::from_millis(250);
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
+/// How long a sample waits for the entries that a follower lacks.
+const COUNTED_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How much longer than its timeout an election may take.
 const ELECTION_MARGIN: Duration = Duration::from_secs(1);
 
@@ -27,9 +29,10 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>) {
     let mut failing_for = grace;
     let mut leaderless_for = Duration::ZERO;
     loop {
-        let passes =
-            if failing_for < grace { replica.lacks().is_none() } else { check_ready(&parts).await.is_ok() };
-        failing_for = if passes { Duration::ZERO } else { failing_for + FAILING_PERIOD };
+        let began = tokio::time::Instant::now();
+        let passes = check_ready(&parts).await.is_ok();
+        let waited = began.elapsed().min(COUNTED_WAIT_MAX);
+        failing_for = if passes { Duration::ZERO } else { failing_for + waited + FAILING_PERIOD };
         leaderless_for =
             if hears_leader(&parts, replica) { Duration::ZERO } else { leaderless_for + FAILING_PERIOD };
         parts.health.set(if passes && parts.log.is_leader() {
@@ -62,7 +65,9 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>) {
 fn hears_leader(parts: &BrokerParts, replica: &RaftReplica) -> bool {
     let leadership = parts.log.leadership().borrow().clone();
     match leadership {
-        Leadership::Follows { term, leader } => leader.is_some() && !replica.leader_went_silent(term),
+        Leadership::Follows { term, leader } => {
+            leader.is_some() && !replica.leader_went_silent(term) && !has_lost_leader(parts)
+        }
         _ => parts.log.has_lease(),
     }
 }

@@ -94,6 +94,20 @@ async fn an_election_fails_no_check_and_a_lost_majority_fails_only_readiness() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_follower_whose_peers_have_exited_is_not_ready() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&[BALANCER]).await;
+    let [survivor, other] = followers(leader);
+    until_status(&world, survivor, "/readyz", 200).await;
+    for exited in [other, leader] {
+        world.network.crash(address(exited));
+        world.network.refuse(address(exited), address(survivor));
+    }
+    pass(5).await;
+    assert_eq!(status(&world, survivor, 10911, "/readyz").await, 503);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cut_off_replica_disconnects_its_clients_only_behind_a_balancer() {
     for is_leader in [false, true] {
         let world = World::new();
