@@ -99,10 +99,10 @@ class Connection:
             raise Refused(f"request {code} failed: {header}")
         return header.get("extFields", {}), body
 
-    def send(self, topic: str, queue: int, body: bytes, is_batch: bool = False) -> dict[str, str]:
+    def send(self, topic: str, queue: int, body: bytes, is_batch: bool = False, properties: str = "") -> dict[str, str]:
         fields = {"producerGroup": "bench", "topic": topic, "defaultTopic": "TBW102", "defaultTopicQueueNums": 8,
                   "queueId": queue, "sysFlag": 0, "bornTimestamp": int(time.time() * 1000), "flag": 0,
-                  "properties": "", "reconsumeTimes": 0, "unitMode": False, "batch": is_batch}
+                  "properties": properties, "reconsumeTimes": 0, "unitMode": False, "batch": is_batch}
         return self.call(SEND, fields, body)[0]
 
     def pull(self, topic: str, queue: int, offset: int) -> int:

@@ -1,6 +1,20 @@
 """All cases, in the order of their tables."""
 
-from beside.cases import cold, floor, groups, history, importing, lite, masters, peers, scale, secured, tiered, zones
+from beside.cases import (
+         aged,
+         cold,
+         floor,
+         groups,
+         history,
+         importing,
+         lite,
+         masters,
+         peers,
+         scale,
+         secured,
+         tiered,
+         zones,
+)
 
 CASES = [*secured.CASES, *peers.CASES, *floor.CASES, *masters.CASES, *groups.CASES, *scale.CASES, *lite.CASES,
-         *tiered.CASES, *history.CASES, *importing.CASES, *cold.CASES, *zones.CASES]
+         *tiered.CASES, *history.CASES, *importing.CASES, *cold.CASES, *aged.CASES, *zones.CASES]
