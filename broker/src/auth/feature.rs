@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use super::policies::ENTRIES_MAX;
-use super::{ConfiguredUsers, PolicyChange, PolicyTable, UserChange, UserTable};
+use super::{ConfiguredUsers, OversizedAccount, PolicyChange, PolicyTable, UserChange, UserTable};
 use crate::feature::Feature;
 use crate::state::{Change, Table};
 
@@ -23,19 +22,13 @@ impl Feature for AuthFeature {
     /// Creates the users of the configuration that the tables lack. Later changes by an administrator are kept.
     fn founding_changes(&self) -> Vec<Change> {
         let mut changes: Vec<Change> = Vec::new();
-        for (user, acl) in self.configured.select(|name| self.users.get(name).is_none()) {
+        for (user, mut acl) in self.configured.select(|name| self.users.get(name).is_none()) {
             let name = user.username.clone();
-            let entries: usize =
-                acl.iter().flat_map(|acl| &acl.policies).map(|policy| policy.entries.len()).sum();
-            if entries > ENTRIES_MAX {
-                tracing::error!(
-                    user = name,
-                    entries,
-                    max = ENTRIES_MAX,
-                    "an account is not migrated, because it needs too many rules: shorten it and restart the broker, or create its \
-                     user with mqadmin createUser and createAcl"
-                );
-                continue;
+            if let Some(oversized) = acl.as_mut().and_then(OversizedAccount::shorten) {
+                tracing::warn!("{}", oversized.message(&name));
+                if oversized == OversizedAccount::NotMigrated {
+                    continue;
+                }
             }
             changes.push(UserChange::Create { user }.into());
             changes.extend(acl.map(|acl| PolicyChange::Update { user: name, acl }.into()));

@@ -10,6 +10,7 @@ mod feature;
 mod guard;
 mod leader_tables;
 mod links;
+mod oversized_account;
 mod own_change;
 mod policies;
 mod requests;
@@ -23,6 +24,7 @@ pub(crate) use account_files::AccountFiles;
 pub(crate) use configured_users::ConfiguredUsers;
 pub(crate) use feature::AuthFeature;
 pub(crate) use guard::{AuthGuard, GuardParts};
+pub(crate) use oversized_account::OversizedAccount;
 pub(crate) use policies::{PolicyChange, PolicyTable};
 pub(crate) use users::{UserChange, UserTable};
 

@@ -7,7 +7,7 @@ use import::{Comparison, Rehearsal};
 use protocol::body::GetBrokerClusterAclConfigResponseBody as Accounts;
 
 use super::sides::Sides;
-use crate::auth::AccountFiles;
+use crate::auth::{AccountFiles, OversizedAccount};
 use crate::error::BrokerError;
 
 const MIGRATE: &str =
@@ -35,6 +35,7 @@ pub(super) fn compare(
     if keys.migrate_accounts {
         let files =
             AccountFiles::open(Arc::clone(&rehearsal.disk), keys.plain_acl_path(), ours.runtime.clone())?;
+        report_oversized(&files.current(), result);
         let mut own = files.current().listed();
         // RocketMQ's slaves need its white list until they stop. So the operator accepts the loss in the copy of the file.
         for client in take_white_lists(&mut own) {
@@ -56,6 +57,17 @@ pub(super) fn compare(
     }
     result.warnings.extend(white_listed.iter().map(|client| format!("{client} {NO_WHITE_LIST}")));
     Ok(())
+}
+
+fn report_oversized(accounts: &auth::PlainAcl, result: &mut Comparison) {
+    for (user, mut acl) in accounts.accounts().map(auth::Account::as_user) {
+        let Some(oversized) = acl.as_mut().and_then(OversizedAccount::shorten) else { continue };
+        let message = oversized.message(&user.username);
+        match oversized {
+            OversizedAccount::Widened => result.warnings.push(message),
+            OversizedAccount::NotMigrated => result.lost.push(message),
+        }
+    }
 }
 
 fn compare_files(theirs: Option<&Accounts>, own: &Accounts, what: &str, path: &str, result: &mut Comparison) {

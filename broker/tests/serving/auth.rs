@@ -182,3 +182,23 @@ async fn a_disabled_user_is_refused_where_no_signature_is_needed() {
     assert_eq!(sent_by(&bob, "TopicA").await, (16, "User:bob is disabled.".to_owned()));
     served.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_account_is_migrated_with_its_rights_or_not_at_all() {
+    let directory = Arc::new(TempDir::new().expect("a directory"));
+    let path = directory.path().join("plain_acl.yml").display().to_string();
+    let accounts = [400, 900, 1_100].map(|count| {
+        let rights = Vec::from_iter((0..count).map(|number| format!("t{number}=PUB"))).join(", ");
+        format!("- accessKey: topics-{count}\n  secretKey: 12345678\n  defaultTopicPerm: SUB\n  topicPerms: [{rights}]\n")
+    });
+    std::fs::write(&path, format!("accounts:\n{}", accounts.concat())).expect("written");
+    let keys = [("migrateAuthFromV1Enabled", "true"), ("plainAclFile", path.as_str())];
+    let served = start_in(&directory, &[&KEYS[..], &keys].concat()).await;
+    for user in ["topics-400", "topics-900"] {
+        let client = Client::signed(&served.address, user, "12345678");
+        assert_eq!((sent_by(&client, "t7").await.0, sent_by(&client, "other").await.0), (0, 16), "{user}");
+    }
+    let client = Client::signed(&served.address, "topics-1100", "12345678");
+    assert_eq!(sent_by(&client, "t7").await.1, "User:topics-1100 is not found.");
+    served.stop().await;
+}
