@@ -115,7 +115,7 @@ pub async fn by_unique_key(
     }
 }
 
-/// As [`by_unique_key`], but without messages that were stored long before the latest one with the key.
+/// As [`by_unique_key`], but it may omit messages that were stored long before the latest one with the key.
 pub(crate) async fn latest_by_unique_key(
     session: &Session,
     topic: &str,
@@ -125,10 +125,8 @@ pub(crate) async fn latest_by_unique_key(
     let brokers = session.brokers_of(cluster.unwrap_or(topic)).await?;
     let topic = lite::stored_topic(topic, cluster);
     let mut search = Search::new(session);
-    let mut found = search.backwards(cursors(&brokers, &[topic], key), |found| !found.is_empty()).await;
-    if found.is_empty() {
-        found = search.unqueued(&brokers, topic, key).await;
-    }
+    let latest = search.backwards(cursors(&brokers, &[topic], key), |found| !found.is_empty()).await;
+    let found = search.complete(latest, &brokers, topic, key).await;
     match search.failure {
         Some(error) if found.is_empty() => Err(error),
         _ => Ok(found),

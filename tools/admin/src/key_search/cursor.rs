@@ -3,6 +3,7 @@
 //! A broker of RocketMQ or of an earlier release ignores the scope of a request. Its first response then covers its whole log.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use protocol::header::QueryMessageRequestHeader;
 use protocol::message::MessageExt;
@@ -72,6 +73,12 @@ impl Cursor {
 
     pub(crate) fn with_bodies(self) -> Self {
         Self { keeps_bodies: true, ..self }
+    }
+
+    /// Limits the search to these store times.
+    pub(crate) fn set_times(&mut self, times: &RangeInclusive<i64>) {
+        self.header.begin_timestamp = *times.start();
+        self.header.end_timestamp = *times.end();
     }
 
     /// Lets the broker skip what is older than a message. Only on another broker does that depend on a clock.

@@ -8,6 +8,7 @@ mod id_time;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
+use jiff::Timestamp;
 use protocol::ResponseCode;
 
 use self::cursor::FILES_MAX;
@@ -61,17 +62,30 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Searches a topic on these brokers as if it had been deleted. Unlike other searches, this one fails for a user who may not
-    /// read the topic.
-    pub(crate) async fn unqueued(
+    /// Completes what [`Self::backwards`] has `found` of a message that was sent to `topic`.
+    pub(crate) async fn complete(
         &mut self,
+        mut found: Vec<Found>,
         brokers: &BTreeMap<String, String>,
         topic: &str,
         key: &str,
     ) -> Vec<Found> {
-        let mut cursors = cursors(brokers, &[topic], key);
-        cursors.iter_mut().for_each(|cursor| cursor.is_queued_only = false);
-        self.backwards(cursors, |found| !found.is_empty()).await
+        let Some(oldest_ms) = found.first().map(|copy| copy.message.store_timestamp) else {
+            // The topic may have been deleted. This search also reports that the user may not read it.
+            let mut cursors = cursors(brokers, &[topic], key);
+            cursors.iter_mut().for_each(|cursor| cursor.is_queued_only = false);
+            return self.backwards(cursors, |found| !found.is_empty()).await;
+        };
+        // A message that is sent again much later still has the time of its first send in its id.
+        for window in likely_times(key, Timestamp::now(), &self.session.zone) {
+            if *window.end() < oldest_ms {
+                let mut cursors = cursors(brokers, &[topic], key);
+                cursors.iter_mut().for_each(|cursor| cursor.set_times(&window));
+                found.append(&mut self.backwards(cursors, |found| !found.is_empty()).await);
+            }
+        }
+        sort(&mut found);
+        found
     }
 
     async fn step(&mut self, cursors: Vec<&mut Cursor>, files: u64) -> Vec<Found> {

@@ -63,7 +63,7 @@ impl Lookup<'_> {
             |found: &[Found]| found.iter().any(|copy| is_meant(copy) && !is_recall(&copy.message));
         let mut found = self.search.backwards(cursors, is_enough).await;
         found.retain(is_meant);
-        if found.is_empty() { self.search.unqueued(&self.brokers, topic, self.key).await } else { found }
+        self.search.complete(found, &self.brokers, topic, self.key).await
     }
 
     /// The same for any topic. Each topic costs its own reads, so the time in the id is tried before the whole log.
@@ -76,10 +76,7 @@ impl Lookup<'_> {
         windows.push(0..=i64::MAX);
         for window in windows {
             let mut cursors = cursors(&self.brokers, &names, self.key);
-            for cursor in &mut cursors {
-                cursor.header.begin_timestamp = *window.start();
-                cursor.header.end_timestamp = *window.end();
-            }
+            cursors.iter_mut().for_each(|cursor| cursor.set_times(&window));
             let is_enough = |found: &[Found]| found.iter().any(|copy| !is_recall(&copy.message));
             let found = self.search.backwards(cursors, is_enough).await;
             if !found.is_empty() {

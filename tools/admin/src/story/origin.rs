@@ -58,7 +58,8 @@ impl Origin {
         let transaction: Option<Transaction> =
             if message.topic == topic::TRANSACTION_HALF { brokers.states(found, "").await? } else { None };
         let is_unindexed = !brokers.is_indexed(found).await?;
-        let stored = stored_copies(brokers, found, &topic).await?;
+        let has_ended = matches!(transaction, Some(Transaction { is_open: false, is_undecided: false }));
+        let stored = stored_copies(brokers, found, &topic, has_ended).await?;
         let visible = visible(found, &topic, &stored).cloned();
         let hidden = hidden_copies(brokers, visible.as_ref().unwrap_or(found), &topic).await?;
         let is_recalled = hidden.iter().any(|copy| is_recall(&copy.message));
@@ -127,11 +128,20 @@ impl Origin {
     }
 }
 
-/// The copies of `found` in its topic, oldest first.
-async fn stored_copies(brokers: &Brokers<'_>, found: &Found, topic: &str) -> Result<Vec<Found>, AdminError> {
+/// The copies of `found` in its topic, oldest first. `has_ended` says that it is the half message of an ended transaction.
+async fn stored_copies(
+    brokers: &Brokers<'_>,
+    found: &Found,
+    topic: &str,
+    has_ended: bool,
+) -> Result<Vec<Found>, AdminError> {
     let mut copies = brokers.copies(topic, found).await?;
     copies.extend(if destination(&found.message) == topic {
-        brokers.copies_before(&[&found.broker], &[topic], found, |_| true).await?
+        // A story says "rolled back" only if the whole log has no commit.
+        let has_commit = |copies: &[Found]| copies.iter().any(|copy| is_committed(&copy.message));
+        let needs_commit = has_ended && !has_commit(&copies);
+        let is_enough = |earlier: &[Found]| !needs_commit || has_commit(earlier);
+        brokers.copies_before(&[&found.broker], &[topic], found, is_enough).await?
     } else {
         // The original of a retry or a dead letter may have any age, and be on any broker. A client may name it by its unique key.
         let id = found.message.properties.get(properties::ORIGIN_MESSAGE_ID);

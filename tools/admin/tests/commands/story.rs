@@ -346,17 +346,7 @@ async fn half_and_delayed_messages_are_found_before_consumers_see_them() {
         let half = cluster.send(Message::new("T", "half").with_property("TRAN_MSG", "true")).await;
         assert_eq!(cluster.story(&half).await.status, Status::TransactionOpen);
         let position = &half.offset_message_ids[0];
-        let header = EndTransactionRequestHeader {
-            producer_group: "PG".into(),
-            tran_state_table_offset: half.queue_offset.cast_signed(),
-            commit_log_offset: OffsetMessageId::parse(position).unwrap().physical_offset.cast_signed(),
-            commit_or_rollback: decision,
-            ..EndTransactionRequestHeader::default()
-        };
-        assert_eq!(
-            cluster.ask(RemotingCommand::request_with(RequestCode::EndTransaction, &header)).await.code,
-            0
-        );
+        cluster.end(&half, decision).await;
         for id in [half.message_id(), position] {
             assert_eq!(story::by_id(&cluster.session, Some("T"), id).await.unwrap().status, status);
         }
@@ -398,6 +388,21 @@ impl Cluster {
         files.retain(|path| path.extension().is_some_and(|extension| extension == "idx"));
         files.sort();
         files
+    }
+
+    async fn end(&self, half: &SendResult, decision: i32) {
+        let position = OffsetMessageId::parse(&half.offset_message_ids[0]).unwrap().physical_offset;
+        let header = EndTransactionRequestHeader {
+            producer_group: "PG".into(),
+            tran_state_table_offset: half.queue_offset.cast_signed(),
+            commit_log_offset: position.cast_signed(),
+            commit_or_rollback: decision,
+            ..EndTransactionRequestHeader::default()
+        };
+        assert_eq!(
+            self.ask(RemotingCommand::request_with(RequestCode::EndTransaction, &header)).await.code,
+            0
+        );
     }
 
     /// Sends what a consumer's client sends when a message has used up its attempts.
@@ -474,5 +479,20 @@ async fn a_message_of_a_deleted_topic_is_found_and_a_malformed_scope_is_refused(
     assert_eq!(cluster.ask(delete).await.code, 0);
     let found = story::find(&cluster.session, Some("T"), sent.message_id()).await.unwrap();
     assert_eq!(found.message.body, "body");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_counts_although_its_id_was_rolled_back_much_later() {
+    let cluster = Cluster::start().await;
+    let half = || Message::new("T", "half").with_unique_key("twice").with_property("TRAN_MSG", "true");
+    cluster.end(&cluster.send(half()).await, sys_flag::TRANSACTION_COMMIT).await;
+    for _ in 0..4 {
+        cluster.seal_index_file().await;
+    }
+    let second = cluster.send(half()).await;
+    cluster.end(&second, sys_flag::TRANSACTION_ROLLBACK).await;
+    let story = story::by_id(&cluster.session, Some("T"), &second.offset_message_ids[0]).await.unwrap();
+    assert_eq!(story.status, Status::Committed);
     cluster.stop().await;
 }
