@@ -56,15 +56,15 @@ pub(crate) fn run(starts: &[Start], options: Options<'_>) -> Result<(), BackupEr
     if options.backup.is_some() {
         say(OWN_OFFSETS);
     }
-    // Both checks read the whole backup, and the restore repeats them. They come first only to spare a store.
+    // The copy compares the checksums too. This pass comes first only to spare a store.
     if options.dry_run || all.iter().any(|restore| restore.replaces_store) {
         for Restore { name, backup, .. } in &all {
             if let Some(backup) = backup {
                 backup.verify(&format!("{name}: checking the backup"))?;
             }
         }
-        all.iter().try_for_each(Restore::ask_members)?;
     }
+    all.iter().try_for_each(Restore::ask_members)?;
     if options.dry_run {
         say("All checks have passed. Nothing was changed.");
         return Ok(());
