@@ -56,9 +56,12 @@ impl<'a> Series<'a> {
 
     /// Deletes the oldest backups of a broker that this run has backed up, and returns them.
     pub fn delete_surplus(&self, source: &Source<'_>) -> anyhow::Result<Vec<PathBuf>> {
-        assert!(self.run.join(&source.name).exists(), "backups are deleted only after a success");
+        let new_end =
+            log_end(&self.run.join(&source.name)).context("cannot read backup.json of the new backup")?;
         let mut surplus = self.earlier(source)?;
         surplus.truncate(surplus.len().saturating_sub(self.keep.get() - 1));
+        // A broker whose log has become shorter has lost messages, and these backups may have the only copy.
+        surplus.retain(|backup| log_end(backup).is_some_and(|end| end <= new_end));
         for backup in &surplus {
             self.delete(backup, &source.name)
                 .with_context(|| format!("cannot delete {}", backup.display()))?;
@@ -77,4 +80,10 @@ impl<'a> Series<'a> {
         drop(fs::remove_dir(run));
         Ok(fs::remove_dir_all(&partial)?)
     }
+}
+
+fn log_end(backup: &Path) -> Option<u64> {
+    let description: serde_json::Value =
+        serde_json::from_slice(&fs::read(backup.join("backup.json")).ok()?).ok()?;
+    description["commitLogMaxOffset"].as_u64()
 }

@@ -76,6 +76,7 @@ fn a_linked_backup_restores_alone_and_shares_nothing_with_another_history() {
 
             restart_from(&mut terminal, &early, settings, "first\n");
             fill_segment(&terminal, "y");
+            fill_segment(&terminal, "z");
             let wednesday = back_up(&terminal, "-d all --keep 2");
             assert_eq!((links(&wednesday), monday.exists()), (1, false));
             restart_from(&mut terminal, &tuesday, settings, &messages);
@@ -108,6 +109,19 @@ fn a_segment_is_copied_if_either_file_has_changed_or_the_earlier_one_is_in_a_sto
     let failed = terminal.run("backup -d all --keep 1", b"");
     assert!(failed.code == 1 && failed.errors.contains("corrupt"), "{failed:?}");
     assert!(is_intact(&last) && !path("a/last-backup").exists(), "a failure deletes and records nothing");
+}
+
+#[test]
+fn a_master_that_starts_on_an_empty_disk_does_not_displace_its_backups() {
+    let mut terminal = Terminal::start(&["a"], &[]);
+    terminal.create_topic("kept", 1);
+    terminal.succeed("produce kept", b"old\n");
+    let good = back_up(&terminal, "-d all --keep 1");
+    terminal.stop_broker();
+    fs::remove_dir_all(terminal.directory.path().join("a")).unwrap();
+    terminal.start_broker("a", &[]);
+    back_up(&terminal, "-d all --keep 1");
+    assert!(is_intact(&good));
 }
 
 #[test]
