@@ -73,6 +73,11 @@ impl Health {
         self.drain().is_some()
     }
 
+    /// Whether one of those checks came from a load balancer. keepalived and Kubernetes ask for no time to drain.
+    pub(crate) fn has_balancer(&self) -> bool {
+        self.drain().is_some_and(|drain| !drain.is_zero())
+    }
+
     /// Whether this replica is cut off, and a balancer would give its clients another one.
     pub(crate) fn sheds_clients(&self) -> bool {
         self.is_watched() && self.state.lock().readiness == Readiness::CutOff

@@ -9,7 +9,9 @@ use crate::doctor::snapshot::FailureKind;
 pub(super) fn check(exam: &mut Exam<'_>) {
     let snapshot = exam.snapshot;
     for broker in &snapshot.brokers {
-        let Some(BadAddress { key, address, reached, is_tried_from_replica }) = &broker.bad_address else {
+        let Some(BadAddress { key, address, reached, is_tried_from_replica, has_balancer }) =
+            &broker.bad_address
+        else {
             continue;
         };
         let subject = Subject::broker(&broker.name);
@@ -39,6 +41,7 @@ pub(super) fn check(exam: &mut Exam<'_>) {
                 };
                 // Such a balancer loses the packets. It does not refuse the connection.
                 let may_serve_clients = *is_tried_from_replica
+                    && *has_balancer
                     && matches!(failure.kind, FailureKind::Unreachable | FailureKind::TimedOut);
                 exam.add(Error.once(!is_changing && !may_serve_clients), "group-address", subject, summary)
                     .evidence(format!("{key} is {address}"))

@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
 use super::cluster::{text, until};
 use super::servers::group;
 use crate::ports::free_port;
@@ -24,11 +26,20 @@ async fn an_address_that_is_closed_or_leads_to_another_broker_is_reported() {
     // The doctor runs on the replicas' machine, where a balancer may be silent although it serves clients.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for (address, severity, summary) in [
+        (silent.local_addr().unwrap().to_string(), "error", "does not respond to this machine"),
         (silent.local_addr().unwrap().to_string(), "note", "does not respond to this machine"),
         (format!("127.0.0.1:{}", free_port()), "error", "does not respond"),
         (cluster.address(3), "error", "leads to broker broker-b"),
     ] {
         set(address).await;
+        if severity == "note" {
+            // A balancer's checks show that it runs.
+            for number in 0..3 {
+                let mut check = tokio::net::TcpStream::connect(cluster.address(number)).await.unwrap();
+                check.write_all(b"GET /readyz?drain=1 HTTP/1.0\r\n\r\n").await.unwrap();
+                check.read_to_end(&mut Vec::new()).await.unwrap();
+            }
+        }
         until(async || {
             let finding = cluster.expect(severity, "group-address").await;
             if text(&finding, "summary").contains(summary) { Ok(()) } else { Err(finding) }
