@@ -313,7 +313,7 @@ impl Clients {
         let heartbeat_connection = answer.filter(|_| caller.is_forwarded()).and_then(|answer| {
             Some(self.read().consumer_group(group)?.find(answer.ext_fields.get(MEMBER_ID)?)?.connection_id)
         });
-        self.describe(group, heartbeat_connection.unwrap_or(caller.number()), &info.subscription_set);
+        self.describe(group, heartbeat_connection.unwrap_or_else(|| caller.number()), &info.subscription_set);
         self.registry.write().subscribe(group, info.subscription_set);
     }
 

@@ -30,8 +30,10 @@ impl Account {
         let mut topics = self.topics.clone();
         if !config.admin {
             // Every account may send its traces.
-            topics.entry(topic::TRACE.to_owned()).or_insert(topic_default.unwrap_or_default()).publishes =
-                true;
+            topics
+                .entry(topic::TRACE.to_owned())
+                .or_insert_with(|| topic_default.unwrap_or_default())
+                .publishes = true;
         }
         let mut custom = Vec::new();
         let mut defaults = Vec::new();
