@@ -50,7 +50,7 @@ pub async fn by_id(
         Ok(found) => return Ok(found),
         Err(error) => error,
     };
-    let by_key = latest_by_unique_key(session, topic, cluster, id).await?;
+    let by_key = by_unique_key(session, topic, cluster, id).await?;
     by_key.into_iter().next().ok_or(unknown)
 }
 
