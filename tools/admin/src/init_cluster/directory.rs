@@ -81,6 +81,9 @@ impl Directory {
         if let Some((_, bytes, _)) = self.pending.iter().find(|(known, ..)| known == path) {
             return Ok(Some(bytes.clone()));
         }
+        if self.obsolete.iter().any(|known| known == path) {
+            return Ok(None);
+        }
         let path = self.root.join(path);
         match fs::read(&path) {
             Ok(bytes) => Ok(Some(bytes)),

@@ -124,7 +124,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         }
         tasks.open.insert(Task::Authority(change));
     }
-    let script = steps::script(out, &plan, &tasks);
+    let script = steps::script(out, &plan, &tasks, &directory);
     directory.add(tasks.file()?);
     directory.add(script.file(tasks.run));
     // The plan comes last, so that a run that is interrupted can be repeated. Its checksums could confirm a guessed password.

@@ -2,11 +2,13 @@
 //!
 //! Always true: each step can be repeated, and only `addReplica` and `removeReplica` change the members of a running Raft group.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use daemon::Properties;
 use raft_rules::quoted;
 
 use super::certificates::AuthorityChange;
+use super::directory::Directory;
 use super::plan::{Group, Machine, MachineSet, Plan, file_name_of, joined};
 use super::script::Script;
 use super::tasks::{Task, Tasks};
@@ -19,7 +21,7 @@ struct Steps<'a> {
     script: Script,
 }
 
-pub(super) fn script(out: &str, plan: &Plan, tasks: &Tasks) -> Script {
+pub(super) fn script(out: &str, plan: &Plan, tasks: &Tasks, directory: &Directory) -> Script {
     let mut sets = Vec::from_iter(&plan.sets);
     sets.sort_by_key(|set| plan.is_standby(set));
     let hosts = sets.iter().flat_map(|set| set.hosts()).collect();
@@ -35,10 +37,17 @@ pub(super) fn script(out: &str, plan: &Plan, tasks: &Tasks) -> Script {
     steps.restart();
     added.iter().for_each(|group| steps.change_members(group));
     steps.settings();
-    steps.addresses();
+    steps.addresses(directory);
     steps.finish(&added);
     steps.notes();
     steps.script
+}
+
+/// The group's address in the file of a replica, where the operator may have edited it. In a conflict, the offered value counts.
+fn configured_address(directory: &Directory, host: &str, group: &Group) -> Option<String> {
+    let path = format!("{host}/etc/trireme/{}.conf", group.file_name());
+    let text = [format!("{path}.new"), path].iter().find_map(|path| directory.read(path).ok()?)?;
+    Some(Properties::parse(&text).ok()?.get("raftGroupAddress")?.trim().to_owned())
 }
 
 impl<'a> Steps<'a> {
@@ -225,7 +234,7 @@ impl<'a> Steps<'a> {
     fn settings(&mut self) {
         self.script.on(&self.hosts, "wait for the replicas", ["mqadmin waitForReplica"]);
         let name_servers = self.plan.name_servers();
-        let updates = self.updates(Task::NameServers, "namesrvAddr", |_, _| Some(name_servers.clone()));
+        let updates = self.updates(Task::NameServers, "namesrvAddr", |_, _, _| Some(name_servers.clone()));
         self.administer("give the replicas the new name servers", updates);
         self.script.on(
             &self.hosts_with(Task::Members),
@@ -245,28 +254,37 @@ impl<'a> Steps<'a> {
         &self,
         task: fn(String) -> Task,
         key: &str,
-        value: impl Fn(&MachineSet, &Group) -> Option<String>,
+        value: impl Fn(&MachineSet, &Group, &str) -> Option<String>,
     ) -> Vec<String> {
         let hosts = self.hosts_with(task);
         let mut commands = Vec::new();
         for set in self.plan.sets.iter().filter(|set| set.hosts().any(|host| hosts.contains(&host))) {
-            commands.extend(self.plan.groups_on(set).filter_map(|group| {
-                Some(format!(
-                    "for host in {}; do mqadmin updateBrokerConfig -b $host:{} -k {key} -v {}; done",
-                    joined(set.hosts(), " "),
-                    group.port,
-                    quoted(&value(set, group)?)
-                ))
-            }));
+            for group in self.plan.groups_on(set) {
+                let mut hosts_by_value = BTreeMap::<String, Vec<&str>>::new();
+                for host in set.hosts() {
+                    if let Some(value) = value(set, group, host) {
+                        hosts_by_value.entry(value).or_default().push(host);
+                    }
+                }
+                commands.extend(hosts_by_value.iter().map(|(value, hosts)| {
+                    format!(
+                        "for host in {}; do mqadmin updateBrokerConfig -b $host:{} -k {key} -v {}; done",
+                        hosts.join(" "),
+                        group.port,
+                        quoted(value)
+                    )
+                }));
+            }
         }
         commands
     }
 
     /// A new address and a restart of HAProxy both disconnect clients, so remoting clients use the leaders meanwhile.
-    fn addresses(&mut self) {
+    fn addresses(&mut self, files: &Directory) {
         let plan = self.plan;
-        let mut withdraw = self
-            .updates(Task::Reroute, "raftGroupAddress", |set, _| (!plan.is_standby(set)).then(String::new));
+        let mut withdraw = self.updates(Task::Reroute, "raftGroupAddress", |set, _, _| {
+            (!plan.is_standby(set)).then(String::new)
+        });
         if !withdraw.is_empty() {
             withdraw.push("sleep 35".to_owned());
         }
@@ -290,8 +308,9 @@ impl<'a> Steps<'a> {
         }
         let reload = ["systemctl try-reload-or-restart keepalived"];
         self.script.on(&self.hosts_with_changed("etc/keepalived/"), "give keepalived its files", reload);
-        let publish =
-            self.updates(Task::Reroute, "raftGroupAddress", |set, group| Some(set.group_address(group)));
+        let publish = self.updates(Task::Reroute, "raftGroupAddress", |set, group, host| {
+            Some(configured_address(files, host, group).unwrap_or_else(|| set.group_address(group)))
+        });
         self.administer("route remoting clients through the address", publish);
         for set in &plan.sets {
             let hosts = Vec::from_iter(

@@ -97,6 +97,16 @@ fn a_change_of_an_edited_key_fails_every_run_until_it_is_merged() {
 }
 
 #[test]
+fn a_restart_of_the_balancer_keeps_an_edited_group_address() {
+    let workstation = Workstation::with_cluster(&format!("{HOSTS} --load-balancer lb"));
+    workstation.edit(BROKER_A, "lb:10911", "outside:10911");
+    let steps = workstation.init("--groups 2").out;
+    let update = "; do mqadmin updateBrokerConfig -b $host:10911 -k raftGroupAddress -v";
+    assert!(steps.contains(&format!("in mq0{update} outside:10911")), "{steps}");
+    assert_eq!(steps.matches(&format!("{update} lb:10911")).count(), 1, "{steps}");
+}
+
+#[test]
 fn a_changed_password_reaches_every_file() {
     let workstation = Workstation::with_cluster(HOSTS);
     let passwords = workstation.settings("secrets/passwords.properties");
