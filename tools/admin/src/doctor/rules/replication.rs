@@ -375,11 +375,16 @@ fn versions(exam: &mut Exam<'_>, broker: &Broker) {
 
 fn settings(exam: &mut Exam<'_>, broker: &Broker, config: &Config) {
     let Some(first) = broker.leader().or_else(|| broker.processes.first()) else { return };
+    // After a restore, a standby is no member until it is added again.
+    let is_outside = |process: &Process| {
+        let statuses = broker.leader().and_then(|leader| leader.raft.as_ref()).zip(process.raft.as_ref());
+        statuses.is_some_and(|(leader, own)| leader.peers.iter().all(|peer| peer.node != own.node))
+    };
     for key in first.settings.keys() {
         // Other releases have other defaults, and the site of a standby has its own preferred leader and address.
         let is_alike = |process: &&Process| {
             release(process) == release(first)
-                && !(process.is_standby() && OWN_OF_STANDBYS.contains(&key.as_str()))
+                && !((process.is_standby() || is_outside(process)) && OWN_OF_STANDBYS.contains(&key.as_str()))
         };
         let alike = || broker.processes.iter().filter(is_alike);
         let values: BTreeSet<&String> = alike().filter_map(|process| process.settings.get(key)).collect();
