@@ -47,6 +47,7 @@ pub struct Broker {
     dispatch: Dispatch,
     /// Those of the features.
     services: Vec<Box<dyn Service>>,
+    redirects: planned_stop::Redirects,
     registration: Tasks,
     tasks: Tasks,
 }
@@ -75,6 +76,8 @@ impl Broker {
             };
             let opened = starts.into_iter().map(open);
             let mut brokers = try_join_all(opened).await?;
+            let redirects = planned_stop::Redirects::default();
+            brokers.iter_mut().for_each(|broker| broker.redirects = redirects.clone());
             serve_grpc(&mut brokers, None);
             let registered =
                 brokers.iter().map(|broker| broker.parts.registration.register_within(FIRST_REGISTRATION));
@@ -191,6 +194,7 @@ impl Broker {
                 local,
                 dispatch,
                 services,
+                redirects: planned_stop::Redirects::default(),
                 registration,
                 tasks,
             })
@@ -262,7 +266,7 @@ impl Broker {
                 tokio::select! {
                     biased;
                     () = shutdown.hurried() => {}
-                    () = planned_stop::hand_over(&parts, forwarder, &self.listeners, self.grpc.as_deref()) => {}
+                    () = planned_stop::hand_over(&parts, forwarder, &self.listeners, self.grpc.as_deref(), &self.redirects) => {}
                 }
             }
             parts.health.close();

@@ -24,14 +24,23 @@ const TRANSFERS_MAX: u32 = 2;
 /// How long a stop waits for a virtual IP to leave. keepalived needs up to three failed checks, which are a second apart or more.
 const ADDRESS_LEAVES_WITHIN: Duration = Duration::from_secs(10);
 
+/// The brokers of one process that still redirect their remoting clients. Each of them holds a receiver.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Redirects(tokio::sync::watch::Sender<()>);
+
 /// Returns when the broker may stop.
 pub(crate) async fn hand_over(
     parts: &BrokerParts,
     forwarder: &Forwarder,
     listeners: &Listeners,
     grpc: Option<&GrpcEndpoint>,
+    redirects: &Redirects,
 ) {
+    let own = redirects.0.subscribe();
     redirect_remoting_clients(parts, forwarder).await;
+    drop(own);
+    // One ready broker keeps a virtual IP on this machine. If another one stopped before it, its routes would lead to a closed port.
+    redirects.0.closed().await;
     // A failed check moves a virtual IP, and makes some balancers reset connections. So the remoting clients leave first.
     let noticed_at = parts.health.close();
     release_virtual_ip(parts, listeners, grpc).await;

@@ -195,3 +195,32 @@ async fn a_replica_takes_no_message_for_a_consumer_while_its_virtual_ip_leaves()
     assert_eq!(bodies(&world.client(leader, "c").await.receive("T", 60_000).await), ["late"]);
     stopping.await.unwrap().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_replica_stops_only_when_the_others_of_its_process_have_redirected_their_clients() {
+    let world = World::new();
+    let start = |number: u8, id: &str| {
+        let idle = [
+            ("brokerName", "broker-b"),
+            ("listenPort", "10921"),
+            ("dLegerPeers", "n1-10.0.0.1:40921;n2-10.0.0.2:40921;n3-10.0.0.3:40921"),
+        ];
+        let keys = |more: &[(&'static str, &'static str)]| [&replica(id)[..], &[BALANCER], more].concat();
+        Broker::start_all(vec![world.start_of(number, &keys(&[])), world.start_of(number, &keys(&idle))])
+    };
+    let (first, _second, _third) = tokio::join!(start(1, "n1"), start(2, "n2"), start(3, "n3"));
+    pass(5).await;
+    let producer = Client::on(world.host(CLIENT), "10.0.0.1:10911");
+    producer.send("T", 0, "before the stop", "").await;
+    let stopping = Vec::from_iter(first.unwrap().into_iter().map(|broker| tokio::spawn(broker.stop())));
+    for _ in 0..100 {
+        producer.send("T", 0, "during the stop", "").await;
+        assert_eq!(status(&world, 1, 10921, "/readyz?drain=0").await, 200);
+        sleep(Duration::from_millis(200)).await;
+    }
+    let quiet_since = Instant::now();
+    for broker in stopping {
+        broker.await.unwrap().unwrap();
+    }
+    assert!(quiet_since.elapsed() < Duration::from_secs(5), "without producers, no replica waits");
+}
