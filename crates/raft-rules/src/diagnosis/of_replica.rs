@@ -122,7 +122,8 @@ pub(super) fn name_refused(replica: &ReplicaFacts) -> Option<Diagnosis> {
             "the other group is stopped, and this one is to have the name",
         ),
         Objection::Superseded { .. } => (
-            "start the replicas of that generation",
+            "start the replicas of that generation. If they serve, as after a restore, stop this replica, move its store away, start it, \
+             and run mqadmin doctor again",
             "that generation is lost or was a drill, is stopped, and its stores are moved away",
         ),
         Objection::Behind { .. } | Objection::NameTaken { .. } => return None,
