@@ -120,7 +120,7 @@ broker:
 
 # The Service RELEASE-grpc, for RocketMQ's 5.x clients.
 grpc:
-  # LoadBalancer or NodePort serve clients outside of Kubernetes. Turn on users first: SECURITY.md.
+  # LoadBalancer or NodePort serve clients outside of Kubernetes. Turn on users first: docs/reference/security.md.
   serviceType: ClusterIP
   # With NodePort or LoadBalancer: the port on every node. 0: Kubernetes picks one.
   nodePort: 0
@@ -135,7 +135,7 @@ grpc:
   probes: true
 
 # Remoting clients outside of Kubernetes. The name servers, each group and each replica get a Service RELEASE-NAME-external, and
-# `helm install` prints their addresses. Turn on users first: SECURITY.md.
+# `helm install` prints their addresses. Turn on users first: docs/reference/security.md.
 external:
   # With LoadBalancer: a domain, in which NAME.HOST must lead to each Service. ExternalDNS finds these names in an annotation.
   # With NodePort: a name or IPv4 address that leads to a node. Empty: no such Services.
