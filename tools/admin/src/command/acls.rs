@@ -1,6 +1,6 @@
 //! What users may do: `createAcl`, `updateAcl`, `deleteAcl`, `getAcl`, `listAcl`, `copyAcl`.
 
-use auth::{Acl, PolicyType, Resource};
+use auth::{Acl, Decision, PolicyType, Resource};
 use protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo};
 use protocol::header::{AclRequestHeader, ListAclsRequestHeader};
 use protocol::json::Json;
@@ -106,13 +106,18 @@ fn about(code: RequestCode, subject: &str) -> RemotingCommand {
     RemotingCommand::request_with(code, &header)
 }
 
-/// The type of the policy that has an entry for this resource. The defaults of a migrated account have the type `Default`.
+/// The type of the policy whose entry for this resource is deleted. The defaults of a migrated account have the type `Default`. A
+/// `Deny` among them stays: it lies beside the account's named right, so a repeated command would grant the wider default.
 fn type_of_entry(acl: &AclInfo, resource: &str) -> Option<PolicyType> {
     let acl = Acl::read(acl).ok()?;
     let resource = Resource::parse(resource)?;
-    [PolicyType::Custom, PolicyType::Default]
-        .into_iter()
-        .find(|kind| acl.entries(*kind).any(|entry| entry.resource == resource))
+    let decision =
+        |kind| acl.entries(kind).find(|entry| entry.resource == resource).map(|entry| entry.decision);
+    match (decision(PolicyType::Custom), decision(PolicyType::Default)) {
+        (Some(_), _) => Some(PolicyType::Custom),
+        (None, Some(Decision::Allow)) => Some(PolicyType::Default),
+        (None, _) => None,
+    }
 }
 
 async fn delete(call: Call<'_>) -> anyhow::Result<()> {

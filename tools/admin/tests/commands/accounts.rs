@@ -132,3 +132,21 @@ async fn the_default_right_of_a_migrated_account_can_be_deleted() {
     assert!(!rules.contains("Group:*") && rules.contains("Topic:"), "{rules}");
     broker.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_deletion_of_a_named_right_does_not_grant_the_wider_default() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("migrated.yml").display().to_string();
+    let rights = "  defaultTopicPerm: PUB|SUB\n  topicPerms: [pay=SUB]\n";
+    std::fs::write(&file, format!("accounts:\n- accessKey: shop-app\n  secretKey: 12345678\n{rights}"))
+        .unwrap();
+    let broker = start(&directory, &[("migrateAuthFromV1Enabled", "true"), ("plainAclFile", &file)]).await;
+    let options = format!("-b {} -s User:shop-app", broker.local_addr());
+    for _ in 0..2 {
+        assert!(mqadmin(format!("deleteAcl {options} -r Topic:pay")).await.0);
+        let (_, rules) = mqadmin(format!("getAcl {options}")).await;
+        let left: Vec<_> = rules.lines().filter(|rule| rule.contains("Topic:pay")).collect();
+        assert!(matches!(left[..], [rule] if rule.contains("Deny")), "{rules}");
+    }
+    broker.stop().await.unwrap();
+}
