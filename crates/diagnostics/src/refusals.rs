@@ -150,7 +150,9 @@ impl Refusals {
         let mut hasher = DefaultHasher::new();
         refused.hash(&mut hasher);
         let key = hasher.finish();
-        if self.entries.get(&key).is_none_or(|known| now.saturating_duration_since(known.last) > PAUSE_MAX) {
+        // The doctor warns of a replaced password once its use has lasted, also if only a periodic job has it.
+        let pause_max = if refused.kind == RefusalKind::OldPassword { KEPT_FOR } else { PAUSE_MAX };
+        if self.entries.get(&key).is_none_or(|known| now.saturating_duration_since(known.last) > pause_max) {
             self.entries.remove(&key);
             self.make_room(now);
         }
@@ -260,6 +262,18 @@ mod tests {
         assert_eq!((table.recent(at(65_000))[0].count, table.recent(at(65_000))[0].lasted_ms), (1, 0));
         assert_eq!(table.recent(at(65_000) + KEPT_FOR), []);
         assert_eq!(Vec::from_iter(table.totals()), [("SEND_MESSAGE", "MESSAGE_ILLEGAL", 21)]);
+    }
+
+    #[test]
+    fn the_series_of_a_replaced_password_lasts_across_the_pauses_of_a_periodic_job() {
+        let (mut table, begin) = (Refusals::default(), Instant::now());
+        let refused = Refused { kind: RefusalKind::OldPassword, ..of_topic("orders") };
+        let mut lasted_ms = |minute: u64| {
+            let now = begin + Duration::from_secs(60 * minute);
+            table.note(refused, [10, 0, 0, 1].into(), &"wrong signature", now);
+            table.recent(now)[0].lasted_ms
+        };
+        assert_eq!([0, 5, 60].map(&mut lasted_ms), [0, 300_000, 0]);
     }
 
     #[test]
