@@ -82,7 +82,8 @@ fn compare_files(theirs: Option<&Accounts>, own: &Accounts, what: &str, path: &s
     }
     result.lost.extend(changes.iter().map(|what| {
         format!(
-            "{what} differs between RocketMQ and {path}. Set plainAclFile to the file that RocketMQ reads, or to a current copy"
+            "{what} differs between RocketMQ and {path}. Set plainAclFile to the file that RocketMQ reads, or to a current copy \
+             with RocketMQ's directory acl beside it"
         )
     }));
 }
