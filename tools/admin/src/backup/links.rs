@@ -17,15 +17,24 @@ use super::log_copy::{DIRECTORY, name, name_in_backup};
 use super::source::Source;
 use super::sources::{FileVersion, Segment, Sources};
 
-/// Links segments that end at or before `end` into `target`, and returns them. `earlier` has the newest backup last.
+/// The result of [`link_unchanged`].
+#[derive(Default)]
+pub(super) struct Links {
+    /// The linked segments, by their first offset.
+    pub(super) segments: BTreeMap<u64, Segment>,
+    /// What is wrong with each file of an earlier backup that was not linked because it is corrupt.
+    pub(super) defects: Vec<String>,
+}
+
+/// Links segments that end at or before `end` into `target`. `earlier` has the newest backup last.
 pub(super) async fn link_unchanged(
     source: &Source<'_>,
     earlier: &[PathBuf],
     target: &Path,
     end: u64,
-) -> io::Result<BTreeMap<u64, Segment>> {
+) -> io::Result<Links> {
     let shares_disk = fs::metadata(target)?.dev() == fs::metadata(&source.log_directory)?.dev();
-    let mut linked = BTreeMap::new();
+    let mut links = Links::default();
     for (start, (path, segment)) in unchanged(source, earlier, end) {
         let name = name_in_backup(start);
         let link = target.join(&name);
@@ -38,19 +47,16 @@ pub(super) async fn link_unchanged(
             .map(|digest| checksum_line(digest, &name))
         {
             Ok(line) if line == segment.checksum_line => {
-                linked.insert(start, segment);
+                links.segments.insert(start, segment);
                 continue;
             }
             Ok(_) => "does not match its checksum".to_owned(),
             Err(error) => format!("cannot be read ({error})"),
         };
-        crate::complain(&format!(
-            "{} {defect}, so the backups that share it cannot be restored: check their disk. The new backup gets a new copy\n",
-            path.display()
-        ));
+        links.defects.push(format!("{} {defect}", path.display()));
         fs::remove_file(&link)?;
     }
-    Ok(linked)
+    Ok(links)
 }
 
 /// The newest copy of each segment that has not changed in the store since it was copied.

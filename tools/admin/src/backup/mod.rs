@@ -27,6 +27,7 @@ use protocol::body::BrokerData;
 use protocol::json::Json;
 
 use self::copy::FileCopy;
+use self::links::{Links, link_unchanged};
 use self::log_copy::LogCopy;
 use self::partial::{create_partial, partial_of, take_partial};
 use self::series::Series;
@@ -91,6 +92,15 @@ struct Filled {
     description: Shown,
     /// The positions at which the log is damaged.
     damage: Vec<u64>,
+    /// The corrupt files of earlier backups.
+    earlier_defects: Vec<String>,
+}
+
+/// A complete backup, and what to show of it.
+struct Made {
+    text: String,
+    shown: Shown,
+    earlier_defects: Vec<String>,
 }
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
@@ -127,7 +137,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
             anyhow::Ok((back_up(&source, &destination).await?, source))
         };
         // One failure keeps no other store from being copied.
-        let ((mut text, mut shown), source) = match one.await {
+        let (Made { mut text, mut shown, earlier_defects }, source) = match one.await {
             Ok(made) => made,
             Err(error) => {
                 failures.push(format!("no backup of {name}: {}", crate::sentence(&error)));
@@ -135,7 +145,16 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
             }
         };
         source.record_backup().await;
-        match destination.series.as_ref().map(|series| series.delete_surplus(&source)) {
+        // A scheduled job reports only failures, and the next run no longer sees these files. An older backup may be the intact one.
+        if let Some(defect) = earlier_defects.first() {
+            failures.push(format!(
+                "{name} is backed up, but the earlier backups that share a corrupt file cannot be restored: check their disk. None \
+                 was deleted. {defect} (corrupt files: {})",
+                earlier_defects.len()
+            ));
+        }
+        let series = destination.series.as_ref().filter(|_| earlier_defects.is_empty());
+        match series.map(|series| series.delete_surplus(&source)) {
             Some(Ok(deleted)) => {
                 text.extend(
                     deleted.iter().map(|path| format!("Deleted the older backup {}.\n", path.display())),
@@ -210,8 +229,8 @@ fn time_of(backup: &Path) -> Option<String> {
     description["began"].as_str().filter(|_| backup.join("SHA256SUMS").exists()).map(str::to_owned)
 }
 
-/// Makes the backup in a new directory, and returns what to show.
-async fn back_up(source: &Source<'_>, destination: &Destination<'_>) -> anyhow::Result<(String, Shown)> {
+/// Makes the backup in a new directory.
+async fn back_up(source: &Source<'_>, destination: &Destination<'_>) -> anyhow::Result<Made> {
     let Destination { directory, ref series, link_dest } = *destination;
     let parent = series.as_ref().map_or(directory, |series| &series.run);
     let target = parent.join(&source.name);
@@ -236,7 +255,7 @@ async fn back_up(source: &Source<'_>, destination: &Destination<'_>) -> anyhow::
     if copied.is_err() && was_unfinished {
         drop(create_partial(&partial));
     }
-    let Filled { log_bytes, linked_bytes, mut description, .. } = copied?;
+    let Filled { log_bytes, linked_bytes, mut description, earlier_defects, .. } = copied?;
     fs::create_dir_all(parent)?;
     fs::rename(&partial, &target)?;
     File::open(parent)?.sync_all()?;
@@ -249,7 +268,7 @@ async fn back_up(source: &Source<'_>, destination: &Destination<'_>) -> anyhow::
         text += &format!("Linked {linked_bytes} of these bytes from earlier backups.\n");
         description = description.value("linkedBytes", &i64::try_from(linked_bytes)?);
     }
-    Ok((text, description.text("directory", &target.to_string_lossy())))
+    Ok(Made { text, shown: description.text("directory", &target.to_string_lossy()), earlier_defects })
 }
 
 /// Keeps a damaged copy under another name, because it may be the only one of all other messages. Returns the error.
@@ -299,7 +318,8 @@ async fn fill(
     let start = log_copy::segments(&source.log_directory)?.first().copied().unwrap_or(0);
     let end = source.final_end(source.catch_up().await?).await?.unwrap_or(start);
     let mut log = LogCopy::new(&source.log_directory, target)?;
-    log.use_links(links::link_unchanged(source, earlier, target, end).await?);
+    let Links { segments, defects: earlier_defects } = link_unchanged(source, earlier, target, end).await?;
+    log.use_links(segments);
     room::check(source, target, log.bytes_to_copy(start, end) + small_files::bytes(&source.root)?)?;
     let began = jiff::Timestamp::now();
     let mut files = copy_consistently(source, target, &mut log).await?;
@@ -334,7 +354,13 @@ async fn fill(
     files.extend(log.complete().values().map(|segment| segment.checksum_line.clone()));
     FileCopy::write(target, "SHA256SUMS", files.concat().as_bytes())?;
     copy::sync_directories(target)?;
-    Ok(Filled { log_bytes: end - start, linked_bytes: log.linked_bytes(), description, damage })
+    Ok(Filled {
+        log_bytes: end - start,
+        linked_bytes: log.linked_bytes(),
+        description,
+        damage,
+        earlier_defects,
+    })
 }
 
 /// Copies the small files of one moment, and then the log from that moment's start to a later end. Returns the checksum lines of the

@@ -86,6 +86,22 @@ fn a_linked_backup_restores_alone_and_shares_nothing_with_another_history() {
 }
 
 #[test]
+fn a_corrupt_shared_segment_fails_one_run_which_makes_a_good_backup_and_deletes_none() {
+    let terminal = Terminal::start(&["a"], &[]);
+    terminal.create_topic("kept", 1);
+    fill_segment(&terminal, "x");
+    let rotten = back_up(&terminal, "-d all --keep 1");
+    damage(&rotten);
+    let failed = terminal.run("backup -d all --keep 1", b"");
+    assert!(failed.code == 1 && failed.errors.contains("cannot be restored"), "{failed:?}");
+    assert!(rotten.exists());
+
+    let next = back_up(&terminal, "-d all --keep 2");
+    assert!(is_intact(&next) && !rotten.exists());
+    assert_eq!(links(&next), 2, "the failed run has made a backup");
+}
+
+#[test]
 fn a_segment_is_copied_if_either_file_has_changed_or_the_earlier_one_is_in_a_store() {
     let terminal = Terminal::start(&["a"], &[]);
     let path = |name: &str| terminal.directory.path().join(name);
@@ -93,7 +109,7 @@ fn a_segment_is_copied_if_either_file_has_changed_or_the_earlier_one_is_in_a_sto
     fill_segment(&terminal, "x");
     damage(&back_up(&terminal, "-d rotten"));
     let warned = terminal.run("backup -d good --linkDest rotten", b"");
-    assert!(warned.code == 0 && warned.errors.contains("does not match its checksum"), "{warned:?}");
+    assert!(warned.code == 1 && warned.errors.contains("does not match its checksum"), "{warned:?}");
     assert!(is_intact(&path("good/a")));
 
     fs::remove_dir_all(path("rotten/a/commitlog")).unwrap();
