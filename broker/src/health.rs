@@ -37,7 +37,7 @@ pub(crate) enum Readiness {
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     state: Mutex<State>,
-    /// The remoting connections that have carried messages, by id, and since when.
+    /// The remoting connections of producers and consumers, by id, and since when.
     clients: RwLock<BTreeMap<u64, (Arc<Connection>, Instant)>>,
     probe_wanted: Notify,
     probe_passed: Notify,
@@ -83,7 +83,7 @@ impl Health {
         self.is_watched() && self.state.lock().readiness == Readiness::CutOff
     }
 
-    /// Records a connection that carries messages. Those of operators' tools are never reset.
+    /// Records the connection of a producer or a consumer. Those of `mqadmin` and the console are never reset.
     pub(crate) fn add_client(&self, connection: &Arc<Connection>) {
         if !self.clients.read().contains_key(&connection.id()) {
             self.clients.write().insert(connection.id(), (Arc::clone(connection), Instant::now()));

@@ -91,7 +91,7 @@ impl Handler for Router {
     }
 
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
-        if let Some(health) = self.health.get().filter(|_| requests.iter().any(carries_messages)) {
+        if let Some(health) = self.health.get().filter(|_| requests.iter().any(is_of_application)) {
             health.add_client(connection);
         }
         match self.serving.get() {
@@ -121,13 +121,26 @@ impl Handler for Router {
     }
 }
 
-fn carries_messages(request: &RemotingCommand) -> bool {
+/// Whether a producer or a consumer makes this request. A consumer without a queue only sends heartbeats, and asks for queues.
+fn is_of_application(request: &RemotingCommand) -> bool {
     use RequestCode::{
-        LitePullMessage, PopMessage, PullMessage, SendBatchMessage, SendMessage, SendMessageV2,
+        GetConsumerListByGroup, HeartBeat, LitePullMessage, LockBatchMq, PopMessage, PullMessage,
+        QueryAssignment, SendBatchMessage, SendMessage, SendMessageV2,
     };
     matches!(
         request.request_code(),
-        Some(SendMessage | SendMessageV2 | SendBatchMessage | PullMessage | LitePullMessage | PopMessage)
+        Some(
+            SendMessage
+                | SendMessageV2
+                | SendBatchMessage
+                | PullMessage
+                | LitePullMessage
+                | PopMessage
+                | HeartBeat
+                | GetConsumerListByGroup
+                | LockBatchMq
+                | QueryAssignment
+        )
     )
 }
 
