@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::tls::TlsFiles;
-use daemon::{Binding, Properties, Tasks};
+use daemon::{Binding, Properties, Shutdown, Tasks};
 use net::Network;
 use runtime::Runtime;
 
@@ -56,8 +56,18 @@ impl Proxy {
 
     /// Answers the calls that wait, and sends clients to other endpoints.
     pub async fn stop(self) {
+        self.stop_unless_hurried(&Shutdown::new()).await;
+    }
+
+    /// The same, but stops waiting for a balancer once `shutdown` is in a hurry.
+    pub async fn stop_unless_hurried(self, shutdown: &Shutdown) {
         self.endpoint.drain();
-        tokio::time::sleep_until(self.health.close()).await;
+        let noticed_at = self.health.close();
+        tokio::select! {
+            biased;
+            () = shutdown.hurried() => {}
+            () = tokio::time::sleep_until(noticed_at) => {}
+        }
         self.endpoint.stop().await;
         self.tasks.stop(TASKS_STOP).await;
     }

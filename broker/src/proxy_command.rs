@@ -60,7 +60,7 @@ fn serve(arguments: &Arguments) -> Result<(), BrokerError> {
         say(&format!("rocketmq-proxy startup successfully: serving gRPC on {}", proxy.local_addr()));
         daemon::notify::ready();
         shutdown.requested().await;
-        proxy.stop().await;
+        proxy.stop_unless_hurried(&shutdown).await;
         tracing::info!("stopped");
         Ok(())
     })

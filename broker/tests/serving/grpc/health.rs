@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use broker::Broker;
+use daemon::Shutdown;
 use grpc::messages::{Code, HeartbeatRequest, HeartbeatResponse};
 use tokio::time::{Instant, sleep};
 
+use super::cluster::{PROXY, proxy};
 use super::support::{CLIENT, Caller, World, address, bodies, followers, message, pass};
 use crate::support::{Client, plain_answer, until_asked};
 
@@ -114,9 +116,11 @@ async fn a_cut_off_replica_disconnects_its_clients_only_behind_a_balancer() {
         let (leader, _replicas) = world.group(&[BALANCER]).await;
         let cut = if is_leader { leader } else { followers(leader)[0] };
         let connect = || Client::on(world.host(CLIENT), &format!("{}:10911", address(cut)));
-        let (producer, tool) = (connect(), connect());
+        let (producer, spare_consumer, tool) = (connect(), connect(), connect());
         producer.send("T", 0, "before the cut", "").await;
         let of_producer = producer.connection().await;
+        spare_consumer.consume("spare", "G", "T", "*").await;
+        let of_spare_consumer = spare_consumer.connection().await;
         let of_tool = tool.connection().await;
         let client = world.client(cut, "c").await;
         followers(cut).into_iter().for_each(|other| world.network.cut(address(cut), address(other)));
@@ -125,7 +129,7 @@ async fn a_cut_off_replica_disconnects_its_clients_only_behind_a_balancer() {
         assert_eq!(status(&world, cut, 8081, "/readyz").await, 503);
         pass(3).await;
         assert!(of_producer.is_closed() && !is_connected(&client).await);
-        assert!(!of_tool.is_closed());
+        assert!(of_spare_consumer.is_closed() && !of_tool.is_closed());
         followers(cut).into_iter().for_each(|other| world.network.mend(address(cut), address(other)));
         until_status(&world, cut, "/readyz", 200).await;
     }
@@ -158,6 +162,21 @@ async fn a_replica_that_stops_serves_until_its_balancer_has_noticed() {
         world.client(1, "late").await.send(message("T", "late", |_| {})).await;
         stopping.await.unwrap().unwrap();
         assert!(began.elapsed().as_secs() < drain_seconds + 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_that_stops_waits_for_its_balancer_until_a_second_signal() {
+    for (is_hurried, seconds) in [(false, 16), (true, 0)] {
+        let world = World::new();
+        let proxy = proxy(&world, &[]);
+        assert_eq!(status(&world, PROXY, 8081, "/readyz").await, 200);
+        let (shutdown, began) = (Shutdown::new(), Instant::now());
+        if is_hurried {
+            shutdown.hurry();
+        }
+        proxy.stop_unless_hurried(&shutdown).await;
+        assert_eq!(began.elapsed().as_secs(), seconds);
     }
 }
 
