@@ -1,7 +1,7 @@
 //! The troubles of one replica, which do not depend on whether its group has a majority.
 
 use super::advice::{Cause, Command, Diagnosis, Step, listed};
-use super::facts::{Activity, Place, ReplicaFacts};
+use super::facts::{Activity, Contact, Place, ReplicaFacts};
 use crate::known_group::Objection;
 
 pub(super) fn retired(own: &ReplicaFacts) -> Diagnosis {
@@ -102,14 +102,16 @@ pub(super) fn outside(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Opti
 }
 
 /// A restored group has forgotten its standbys, so the configuration has to tell. A standby lists the voters in addition to its own
-/// site, and no voter lists it. The replacement of a voter lists itself in that voter's place.
+/// site, and no voter lists it. The replacement of a voter lists itself in that voter's place, or beside the lost voter.
 fn is_meant_as_standby(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> bool {
     const USUAL_VOTERS: usize = 3;
     if let Some(listed) = leader.and_then(|leader| leader.peer(own.node)) {
         return listed.is_standby;
     }
     let voters = leader.map_or(0, |leader| leader.peers.iter().filter(|peer| !peer.is_standby).count());
-    own.peers.len() > voters.max(USUAL_VOTERS)
+    let is_voter = |node| leader.and_then(|leader| leader.peer(node)).is_some_and(|peer| peer.is_voter);
+    let lost = own.peers.iter().filter(|peer| peer.contact == Contact::Silent && is_voter(peer.node)).count();
+    own.peers.len() - lost > voters.max(USUAL_VOTERS)
 }
 
 /// A replica whose broker name belongs to another group, or to a later generation.

@@ -75,6 +75,18 @@ fn a_forgotten_standby_is_added_without_a_vote_and_the_replacement_of_a_voter_wi
 }
 
 #[test]
+fn a_replica_that_lists_a_lost_voter_beside_itself_replaces_it() {
+    let leader = ReplicaFacts { activity: Activity::Serves, ..member(3, 0, 9) };
+    for (listed, is_standby) in [(4, false), (6, true)] {
+        let mut own = ReplicaFacts { place: Place::NotAMember, last: None, ..member(0, 3, 0) };
+        own.add_configured((0..listed).map(|node| (node, format!("mq{node}:2"))));
+        own.peers[2].contact = Contact::Silent;
+        let step = diagnose(&GroupView { own, others: vec![leader.clone()] }).unwrap().step;
+        assert_eq!(step.commands[0].line.ends_with("--standby"), is_standby, "{listed}");
+    }
+}
+
+#[test]
 fn only_the_most_recent_majority_is_trusted() {
     let replicas = [(0, 5), (1, 9), (2, 7), (3, 8)].map(|(node, index)| doubted(member(5, node, index)));
     let trusted = [1, 3, 2].map(|node| format!("mqadmin trustReplica -b mq{node}:1")).join("; ");
