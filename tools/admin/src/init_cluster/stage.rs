@@ -18,7 +18,9 @@ const MARK: &str = "etc/default/trireme-installed";
 /// The configuration files as the directory had them at the last installation.
 const BASES: &str = "var/lib/trireme-install";
 /// A leader adds every replica that its file lists. So these keys follow a change of the Raft group, and never precede it.
-const MEMBER_KEYS: [&str; 2] = ["dLegerPeers", "preferredLeaderIds"];
+const MEMBER_KEYS: [&str; 2] = [PEERS, PREFERRED];
+const PEERS: &str = "dLegerPeers";
+const PREFERRED: &str = "preferredLeaderIds";
 const OLD_COPY_ADVICE: &str = "Use the newest copy of the directory. To renew the certificates from this copy, add \
     --certificates-only. If the newest copy is lost, see \"An old copy\" in docs/deploy/generated-files.md";
 
@@ -72,7 +74,8 @@ impl Installation<'_> {
     async fn stage_certificates(&self, staged: &mut Directory) -> anyhow::Result<()> {
         ensure!(self.mark.is_some(), "this machine has no installation, so it needs more than certificates");
         certificates::check(&self.source, &self.machine).await.context(
-            "this machine does not trust the new certificate: give initCluster the present --certificates",
+            "this machine does not trust the new certificate: give initCluster the present --certificates, as \"An old copy\" in \
+             docs/deploy/generated-files.md says",
         )?;
         let present = self.machine.read(CERTIFICATE)?.unwrap_or_default();
         let renewed = self.source.require(CERTIFICATE)?;
@@ -108,8 +111,7 @@ impl Installation<'_> {
         for path in self.files.iter().filter(|path| has_keys(path)) {
             let Some(generated) = Base::recorded(&adopted, path) else { continue };
             let wanted = Properties::parse(&self.source.require(path)?)?;
-            let last =
-                Properties::parse(&self.machine.read(&format!("{BASES}/{path}"))?.unwrap_or_default())?;
+            let last = self.base(path)?.unwrap_or_default();
             for (key, _) in last.iter().filter(|(key, _)| !MEMBER_KEYS.contains(key)) {
                 ensure!(
                     value(&last, key) == value(&wanted, key)
@@ -150,7 +152,7 @@ impl Installation<'_> {
                 && self.machine.read(&format!("{target}.new"))?.is_none();
             if merged.conflicts.is_empty() || is_decided {
                 staged.add_bytes(target, merged.bytes, 0o600);
-                staged.add_bytes(format!("{BASES}/{path}"), wanted, 0o600);
+                staged.add_bytes(format!("{BASES}/{path}"), self.next_base(path, wanted)?, 0o600);
             } else {
                 unmerged += &format!(" /{target}.new ({})", merged.conflicts.join(", "));
                 offers.add_bytes(format!("{target}.new"), merged.offer, 0o600);
@@ -173,6 +175,13 @@ impl Installation<'_> {
         let target = target_of(path);
         let whole = |bytes: &[u8]| Merged { bytes: bytes.to_vec(), conflicts: Vec::new(), offer: Vec::new() };
         let mut own = self.machine.read_bytes(&target)?.unwrap_or_default();
+        let offered = if has_keys(path) { Properties::parse_bytes(wanted)? } else { Properties::new() };
+        if let Some(id) = unlisted_leader(&offered, &offered) {
+            bail!(
+                "{PREFERRED} names {id}, which {PEERS} lacks, so the broker would not start. Correct that key in the directory, and \
+                 run mqadmin initCluster again"
+            );
+        }
         if own.is_empty() || self.mark.is_none() || is_sample(&target, &own)? {
             return Ok(whole(wanted));
         }
@@ -180,10 +189,13 @@ impl Installation<'_> {
         if has_keys(path) {
             let present = Properties::parse_bytes(&own)?;
             if self.given.has("members") {
-                own = with_values(&own, &MEMBER_KEYS, &Properties::parse_bytes(&wanted)?)?;
-            } else if let Some(store) = value(&present, "storePathRootDir")
-                && self.machine.has(&format!("{}/commitlog", store.trim_start_matches('/')))
-            {
+                // The machine keeps a preferred leader of its own, unless the directory has a new one or that replica has left.
+                let keeps_leader = unlisted_leader(&present, &offered).is_none()
+                    && self
+                        .base(path)?
+                        .is_some_and(|base| value(&base, PREFERRED) == value(&offered, PREFERRED));
+                own = with_values(&own, if keeps_leader { &[PEERS] } else { &MEMBER_KEYS }, &offered)?;
+            } else if self.has_store(&present) {
                 wanted = with_values(&wanted, &MEMBER_KEYS, &present)?;
             }
         }
@@ -204,11 +216,42 @@ impl Installation<'_> {
         merge(path, &own, &base, &wanted)
     }
 
+    fn has_store(&self, settings: &Properties) -> bool {
+        value(settings, "storePathRootDir")
+            .is_some_and(|store| self.machine.has(&format!("{}/commitlog", store.trim_start_matches('/'))))
+    }
+
+    /// The settings that the directory had at the last installation.
+    fn base(&self, path: &str) -> anyhow::Result<Option<Properties>> {
+        let text = self.machine.read(&format!("{BASES}/{path}"))?;
+        Ok(text.map(|text| Properties::parse(&text)).transpose()?)
+    }
+
+    /// The base of the next merge. It has a new preferred leader only when the machine has taken it.
+    fn next_base(&self, path: &str, wanted: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+        if !has_keys(path) || self.given.has("members") {
+            return Ok(wanted);
+        }
+        let present =
+            Properties::parse_bytes(&self.machine.read_bytes(&target_of(path))?.unwrap_or_default())?;
+        if !self.has_store(&present) {
+            return Ok(wanted);
+        }
+        with_values(&wanted, &[PREFERRED], &self.base(path)?.unwrap_or(present))
+    }
+
     /// Whether release 0.7.0 has left a `FILE.new`. It recorded the offered text as installed, so the base is unknown.
     fn has_earlier_offer(&self, path: &str) -> anyhow::Result<bool> {
         let offer = self.machine.read(&format!("{}.new", target_of(path)))?;
         Ok(offer.is_some() && !self.machine.has(&format!("{BASES}/{path}.offered")))
     }
+}
+
+/// A preferred leader of `preferring` that is none of the peers of `listing`.
+fn unlisted_leader<'a>(preferring: &'a Properties, listing: &Properties) -> Option<&'a str> {
+    let peers = value(listing, PEERS)?;
+    let is_listed = |id: &str| peers.split(';').any(|peer| peer.trim().split('-').next() == Some(id));
+    value(preferring, PREFERRED)?.split([';', ',']).map(str::trim).find(|id| !id.is_empty() && !is_listed(id))
 }
 
 fn target_of(path: &str) -> String {

@@ -161,6 +161,37 @@ fn blanks_line_ends_and_order_change_nothing_and_members_change_only_on_request(
 }
 
 #[test]
+fn a_machine_keeps_its_own_preferred_leader_while_that_fits_and_the_directory_has_no_new_one() {
+    for (own, hosts, expected) in
+        [("n1;n0", "mq0,mq1,mq3", "n1;n0"), ("n2", "mq0,mq1,mq3", "n0"), ("n0", "mq0,mq1,mq2", "n1")]
+    {
+        let workstation = Workstation::installed();
+        workstation.shell("mkdir -p machine/var/lib/trireme/broker-a/commitlog");
+        workstation.edit(INSTALLED, "LeaderIds=n0", &format!("LeaderIds={own}"));
+        if expected == "n1" {
+            workstation.edit(BROKER_A, "LeaderIds=n0", "LeaderIds=n1");
+        }
+        workstation.init(&format!("--hosts {hosts}"));
+        for (options, preferred) in [("", own), ("", own), ("--members", expected), ("", expected)] {
+            workstation.install(options).unwrap();
+            workstation.assert_settings(INSTALLED, &[("preferredLeaderIds", preferred)]);
+        }
+    }
+}
+
+#[test]
+fn a_directory_that_prefers_a_replaced_replica_is_refused() {
+    let workstation = Workstation::installed();
+    workstation.edit(BROKER_A, "LeaderIds=n0", "LeaderIds=n1;n2");
+    workstation.init("");
+    workstation.install("").unwrap();
+    workstation.init("--hosts mq0,mq1,mq3");
+    for options in ["", "--members"] {
+        workstation.assert_machine_refuses(options, "preferredLeaderIds names n2");
+    }
+}
+
+#[test]
 fn two_new_values_conflict_until_the_operator_has_chosen_either() {
     for chosen in ["20", "30"] {
         let workstation = Workstation::installed();
