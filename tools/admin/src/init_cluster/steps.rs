@@ -226,6 +226,9 @@ impl<'a> Steps<'a> {
             let hosts = Vec::from_iter(sets.flat_map(MachineSet::hosts));
             self.script.on(&hosts, "restart the name server", ["systemctl try-restart mqnamesrv", "sleep 5"]);
         }
+        // A new Raft group never had the console's former password, and would report it as a failed login.
+        let restart = ["systemctl try-restart mqconsole"];
+        self.script.on(&self.hosts_with_changed("console/"), "restart the console if it runs", restart);
         let hosts = if has_new_mode { self.hosts.clone() } else { self.hosts_with(Task::Regroup) };
         self.script.on(&hosts, "restart mqbroker", ["~/HOST/restart"]);
     }
@@ -343,8 +346,6 @@ impl<'a> Steps<'a> {
                 &commands,
             );
         }
-        let restart = ["systemctl try-restart mqconsole"];
-        self.script.on(&self.hosts_with_changed("console/"), "restart the console if it runs", restart);
         if self.tasks.has(&Task::StartConsole) {
             self.script.once(host, "start the console", "systemctl enable --now mqconsole");
         }
