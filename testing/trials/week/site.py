@@ -45,6 +45,8 @@ class Site:
             self.values["cluster/apply"] = APPLY_WITH_ADMIN_SOCKET
         mount_memory(Path("/run/netns"), 1)
         mount_memory(home / "machines", 4096)
+        # Each sshd has a mount namespace of its own, which must also get the disks that are mounted later.
+        run("mount", "--make-shared", home / "machines")
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", BRIDGE, "address", "02:00:00:00:00:01", "up", "type", "bridge")
         run("ip", "address", "add", f"{SUBNET}.100/24", "dev", BRIDGE)
