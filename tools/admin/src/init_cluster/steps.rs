@@ -289,7 +289,8 @@ impl<'a> Steps<'a> {
             (!plan.is_standby(set)).then(String::new)
         });
         if !withdraw.is_empty() {
-            withdraw.push("sleep 35".to_owned());
+            // A client gets its next route within 30 s. Its held pulls and its heartbeats follow within 30 s more.
+            withdraw.push("sleep 65".to_owned());
         }
         self.administer("route remoting clients directly to the leaders", withdraw);
         for (host, directory) in plan.balancers() {
