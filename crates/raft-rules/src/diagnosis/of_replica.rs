@@ -64,6 +64,14 @@ pub(super) fn outside(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Opti
             format!("{node} has another store than its group knows, and its leader has not taken it in"),
             Step::new("add it again", [add]),
         ),
+        // Only the leader's members tell a standby from the replacement of a voter.
+        Place::NotAMember if is_standby && leader.is_none() => (
+            format!("{node} is not a member of its group, and receives no messages"),
+            Step::new(
+                "while the group serves, ask for the addReplica command that fits this replica",
+                [Command::mqadmin(&["doctor"])],
+            ),
+        ),
         Place::NotAMember => (
             format!("{node} is not a member of its group, and receives no messages"),
             Step::new(

@@ -66,11 +66,13 @@ fn a_forgotten_standby_is_added_without_a_vote_and_the_replacement_of_a_voter_wi
     {
         let mut own = ReplicaFacts { place: Place::NotAMember, last: None, ..member(0, 3, 0) };
         own.add_configured(configured.iter().map(|node| (*node, format!("mq{node}:2"))));
-        for others in [vec![leader.clone()], Vec::new()] {
-            let step = diagnose(&GroupView { own: own.clone(), others }).unwrap().step;
-            let line = &step.commands[0].line;
-            assert!(line.contains("addReplica") && line.ends_with("--standby") == is_standby, "{line}");
-        }
+        let advice =
+            |others| diagnose(&GroupView { own: own.clone(), others }).unwrap().step.commands[0].line.clone();
+        let line = advice(vec![leader.clone()]);
+        assert!(line.contains("addReplica") && line.ends_with("--standby") == is_standby, "{line}");
+        let alone = advice(Vec::new());
+        assert!(alone.contains(if is_standby { "mqadmin doctor" } else { "addReplica" }), "{alone}");
+        assert!(!alone.contains("--standby"), "{alone}");
     }
 }
 
