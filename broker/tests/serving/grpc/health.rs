@@ -136,6 +136,29 @@ async fn a_cut_off_replica_disconnects_its_clients_only_behind_a_balancer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_consumer_that_returns_to_a_leader_without_a_majority_can_read_before_it_must_look_again() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&[BALANCER]).await;
+    let consumer = Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
+    consumer.send("T", 0, "committed", "").await;
+    consumer.pull_found("G", "T", 0, 0).await;
+    let pass_with_checks = async |seconds| {
+        for _ in 0..seconds {
+            status(&world, leader, 10911, "/readyz").await;
+            pass(1).await;
+        }
+    };
+    followers(leader).into_iter().for_each(|other| world.kill(other));
+    pass_with_checks(30).await;
+    assert_eq!(consumer.pull("G", "T", 0, 0).await.bodies(), ["committed"]);
+    let connection = consumer.connection().await;
+    pass_with_checks(20).await;
+    assert!(!connection.is_closed());
+    pass_with_checks(15).await;
+    assert!(connection.is_closed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_without_a_leader_does_not_take_grpc_from_another_broker() {
     let world = World::new();
     let other = world.start_of(1, &[("brokerName", "broker-b"), ("listenPort", "10921")]);
