@@ -59,7 +59,8 @@ impl Script {
     /// Configures HAProxy, or stops with the text for another balancer.
     pub fn balancer(&mut self, host: &str, directory: &str, otherwise: &str) {
         let title = format!("For HAProxy, copy {}/{directory} to {host}, and run there", self.out);
-        let commands = format!("{directory}/install\nsystemctl restart haproxy");
+        // A reload refuses no connection. The old process then keeps its clients for `hard-stop-after`.
+        let commands = format!("{directory}/install\nsystemctl reload-or-restart haproxy\nsleep 10");
         self.print(&title, &commands);
         self.say(otherwise);
         self.step("balancer", &[host], "configure the balancer", &format!("{commands}\n\n{otherwise}"));

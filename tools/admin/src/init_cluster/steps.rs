@@ -282,7 +282,7 @@ impl<'a> Steps<'a> {
         commands
     }
 
-    /// A new address and a restart of HAProxy both disconnect clients, so remoting clients use the leaders meanwhile.
+    /// A new address and a reload of HAProxy both disconnect clients, so remoting clients use the leaders meanwhile.
     fn addresses(&mut self, files: &Directory) {
         let plan = self.plan;
         let mut withdraw = self.updates(Task::Reroute, "raftGroupAddress", |set, _, _| {

@@ -221,7 +221,10 @@ fn a_new_raft_group_leaves_the_present_one_alone_and_opens_last() {
 fn new_machines_share_the_balancer_up_to_the_limit_of_raft_groups() {
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --load-balancer lb --groups 3"));
     let steps = workstation.init("--group-hosts a,b,c --groups 3").out;
-    assert_in_order(&steps, &["raftGroupAddress -v ''", "restart haproxy", "-v lb:10911", "addBroker"]);
+    assert_in_order(
+        &steps,
+        &["raftGroupAddress -v ''", "reload-or-restart haproxy", "-v lb:10911", "addBroker"],
+    );
     let haproxy = workstation.read("load-balancer/haproxy.cfg");
     assert!(haproxy.contains("server a a:10941 check") && !haproxy.contains("mq0:10941"), "{haproxy}");
     assert!(workstation.read("load-balancer/resets.nft").contains("10941"));
