@@ -20,6 +20,10 @@ PAUSE_SECONDS_MAX = 15
 TIMEOUT_SECONDS_MAX = 50
 # A stopped consumer's locks and unacknowledged messages are free after 60 s, and the next rebalance may be 20 s later.
 DEPLOYMENT_SECONDS_MAX = 100
+# Go's ordered consumer does not give its locks back.
+LOCK_SECONDS = 60
+# For so long after a change of filters, a remoting consumer that reconnects waits for its heartbeat (docs/develop/change-filter.md).
+FILTER_REMEMBERED_SECONDS = 130
 GRPC_CLIENTS = ("java-grpc", "python")
 
 
@@ -68,7 +72,8 @@ def pauses_of(messages: list[Message], period: Period) -> Pauses:
             next_acknowledgement[message.kind] = message.ended
         if period.has(message.begun):
             producer = max(producer, next_acknowledgement[message.kind] - message.begun)
-            if message.arrived is not None:
+            # A failed send can be stored much later, when a frozen machine resumes.
+            if message.is_acknowledged and message.arrived is not None:
                 consumer[message.kind] = max(consumer[message.kind], message.arrived - message.begun)
     return Pauses(producer, consumer["plain"], consumer["ordered"])
 
@@ -99,12 +104,14 @@ def is_repeated_by_new_name(message: Message, names_added: list[float]) -> bool:
     return is_remoting and is_soon and message.kind != "ordered"
 
 
-def pause_bounds(client: str, period: Period) -> Pauses:
+def pause_bounds(client: str, period: Period, has_new_filter: bool) -> Pauses:
     """docs/develop/failover.md names the longer pauses that are allowed here."""
     usual = Pauses(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MAX, PAUSE_SECONDS_MAX)
     if period.cause is Cause.APPLICATIONS:
-        return usual._replace(consumer=DEPLOYMENT_SECONDS_MAX, ordered=DEPLOYMENT_SECONDS_MAX)
-    if period.cause is Cause.FAULT and client == "go":
+        # The new tag waits for the second half of the deployment, and only then for the lock.
+        lock = LOCK_SECONDS if (period.event, client) == ("filter", "go") else 0
+        return usual._replace(consumer=DEPLOYMENT_SECONDS_MAX, ordered=DEPLOYMENT_SECONDS_MAX + lock)
+    if period.cause is Cause.FAULT and (client == "go" or has_new_filter and client not in GRPC_CLIENTS):
         return usual._replace(consumer=TIMEOUT_SECONDS_MAX, ordered=TIMEOUT_SECONDS_MAX)
     if period.cause is Cause.FAULT and client in GRPC_CLIENTS:
         return usual._replace(ordered=TIMEOUT_SECONDS_MAX)
@@ -113,18 +120,19 @@ def pause_bounds(client: str, period: Period) -> Pauses:
     return usual
 
 
-def long_pauses(cost: Cost) -> list[str]:
+def long_pauses(cost: Cost, has_new_filter: bool) -> list[str]:
     roles = ("producer", "consumer", "ordered consumer")
     return [
         f"{cost.period.event}: the {role} of {client} paused for {seconds:.1f} s, more than {bound} s"
         for client, pauses in cost.pauses.items()
-        for role, seconds, bound in zip(roles, pauses, pause_bounds(client, cost.period), strict=True)
+        for role, seconds, bound in zip(roles, pauses, pause_bounds(client, cost.period, has_new_filter), strict=True)
         if seconds > bound
     ]
 
 
 def missed_targets(costs: list[Cost], names_added: list[float]) -> list[str]:
     missed = []
+    filter_changes = [cost.period.end for cost in costs if cost.period.event == "filter"]
     for cost in costs:
         event = cost.period.event
         wrong = {
@@ -140,5 +148,6 @@ def missed_targets(costs: list[Cost], names_added: list[float]) -> list[str]:
                 wrong["repeated"] = repeated
         missed += [f"{event}: {len(found)} {what}, such as {found[0]}" for what, found in wrong.items() if found]
         missed += [f"{event}: no send to {topic} succeeded" for topic in cost.idle_topics]
-        missed += long_pauses(cost)
+        has_new_filter = any(0 <= cost.period.start - end < FILTER_REMEMBERED_SECONDS for end in filter_changes)
+        missed += long_pauses(cost, has_new_filter)
     return missed + [f"at the end the doctor finds {rule}" for cost in costs[-1:] for rule in cost.period.findings]

@@ -119,8 +119,21 @@ class Judge(unittest.TestCase):
     def test_every_pause_has_a_bound_in_every_event(self) -> None:
         for event in EVENTS:
             self.assertEqual(self.clients_that_may_pause(event, Pauses(7, 7, 7)), set(CLIENTS), event)
-            for pauses in [Pauses(30, 2, 2), Pauses(2, 120, 2), Pauses(2, 2, 120)]:
+            for pauses in [Pauses(30, 2, 2), Pauses(2, 120, 2), Pauses(2, 2, 170)]:
                 self.assertEqual(self.clients_that_may_pause(event, pauses), set(), event)
+            waits_twice = {"go"} if event == "filter" else set()
+            self.assertEqual(self.clients_that_may_pause(event, Pauses(2, 2, 120)), waits_twice, event)
+
+    def test_a_failed_send_that_is_stored_later_is_no_pause_of_the_consumer(self) -> None:
+        self.topics["plain"][60].arrived, self.topics["plain"][60].error = 90, "timeout"
+        self.assertEqual(self.costs()[1].pauses["go"].consumer, 0.5)
+
+    def test_a_fault_may_stop_a_remoting_consumer_only_soon_after_a_change_of_filters(self) -> None:
+        change = replace(self.costs()[0], period=Period("filter", Cause.APPLICATIONS, 0, 50))
+        for client, start, fails in [("java5", 50, False), ("java5", 180, True), ("python", 50, True)]:
+            period = Period("crash", Cause.FAULT, start, start + 50)
+            crash = replace(change, period=period, pauses={client: Pauses(2, 30, 2)})
+            self.assertEqual(bool(missed_targets([change, crash], [])), fails, (client, start))
 
     def test_a_consumer_may_pause_for_half_a_minute_only_where_the_manual_says_so(self) -> None:
         for event, plain, ordered in [
