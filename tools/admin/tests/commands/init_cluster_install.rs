@@ -163,7 +163,7 @@ fn blanks_line_ends_and_order_change_nothing_and_members_change_only_on_request(
 #[test]
 fn a_machine_keeps_its_own_preferred_leader_while_that_fits_and_the_directory_has_no_new_one() {
     for (own, hosts, expected) in
-        [("n1;n0", "mq0,mq1,mq3", "n1;n0"), ("n2", "mq0,mq1,mq3", "n0"), ("n0", "mq0,mq1,mq2", "n1")]
+        [("n1;n0", "mq0,mq1,mq3", "n1;n0"), ("n2", "mq0,mq1,mq3", "n0"), ("n2", "mq0,mq1,mq2", "n1")]
     {
         let workstation = Workstation::installed();
         workstation.shell("mkdir -p machine/var/lib/trireme/broker-a/commitlog");
