@@ -130,7 +130,13 @@ impl Leaders {
             self.causes.range(since..=at + SHORTLY).next().is_some()
                 || faults.values().any(|(began, ended)| *began <= at && *ended >= since)
         };
-        let elections = self.elections.iter().filter(|(at, _)| !has_cause(*at));
+        // A run can end between a transfer and the sample that would show its winner.
+        let is_undecided = |at: u64, term: u64| {
+            self.served.is_some_and(|(served, _)| served < term)
+                && self.transfer_began.is_some_and(|began| (began..=began + SHORTLY).contains(&at))
+        };
+        let elections =
+            self.elections.iter().filter(|(at, term)| !has_cause(*at) && !is_undecided(*at, *term));
         let elections = elections
             .map(|(at, term)| format!("leaders: election without a cause: term {term} at {} ms", at / 1_000));
         let overlaps = self.overlaps.iter().filter(|(_, overlap)| **overlap > OVERLAP_MAX);
@@ -175,6 +181,17 @@ mod tests {
             leaders.note_preferred_leader(3);
             assert_eq!(leaders.findings(&[]).len(), findings + 1, "a transfer explains one election");
         }
+    }
+
+    #[test]
+    fn a_transfer_explains_an_election_until_another_replica_has_won_it() {
+        let mut leaders = Leaders::default();
+        leaders.note(2, 1, true, 100 * SECOND);
+        leaders.note_transfers(2, 1, 101 * SECOND);
+        leaders.note(1, 2, false, 101 * SECOND);
+        assert_eq!(leaders.findings(&[]), [""; 0]);
+        leaders.note(3, 2, true, 102 * SECOND);
+        assert_eq!(leaders.findings(&[]).len(), 1);
     }
 
     #[test]
