@@ -52,6 +52,9 @@ def compare(kind: str, layout: Callable[[], list[Keys]], keys: Keys, loads: Load
             values, others = ([getattr(outcome, field) for outcome in side] for side in (ours, theirs))
             yield from beside(TABLE, name, values, run.baseline.name, others)
             yield Cell(TABLE, name, "limit", [middle(ours).limit, middle(theirs).limit])
+        if ours[0].send.get("p999"):
+            values, others = ([outcome.send["p999"] for outcome in side] for side in (ours, theirs))
+            yield from beside(TABLE, f"{kind}, {load}: p99.9, ms", values, run.baseline.name, others)
 
 
 CASES = [
