@@ -68,6 +68,7 @@ def go_through(week: Week, names: list[str], periods: list[Period]) -> None:
         now = time.monotonic()
         periods.append(Period(name, event.cause, now, now, ("no verdict",)))
         event.happen(week)
+        periods[-1] = replace(periods[-1], event_seconds=time.monotonic() - now)
         week.site.wait_for_replicas()
         if event.changes_routes:
             routed_at = time.monotonic() + ROUTES_SECONDS

@@ -57,6 +57,8 @@ class Period:
     end: float
     # The rules of the doctor's warnings and errors at its end.
     findings: tuple[str, ...] = ()
+    # How long the event itself took, without the wait for the clients after it.
+    event_seconds: float = 0
 
     def has(self, time: float) -> bool:
         return self.start <= time < self.end

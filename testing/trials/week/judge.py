@@ -20,8 +20,6 @@ PAUSE_SECONDS_MAX = 15
 TIMEOUT_SECONDS_MAX = 50
 # A stopped consumer's locks and unacknowledged messages are free after 60 s, and the next rebalance may be 20 s later.
 DEPLOYMENT_SECONDS_MAX = 100
-# Go's ordered consumer does not give its locks back.
-LOCK_SECONDS = 60
 # For so long after a change of filters, a remoting consumer that reconnects waits for its heartbeat (docs/develop/change-filter.md).
 FILTER_REMEMBERED_SECONDS = 130
 GRPC_CLIENTS = ("java-grpc", "python")
@@ -108,9 +106,9 @@ def pause_bounds(client: str, period: Period, has_new_filter: bool) -> Pauses:
     """docs/develop/failover.md names the longer pauses that are allowed here."""
     usual = Pauses(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MAX, PAUSE_SECONDS_MAX)
     if period.cause is Cause.APPLICATIONS:
-        # The new tag waits for the second half of the deployment, and only then for the lock.
-        lock = LOCK_SECONDS if (period.event, client) == ("filter", "go") else 0
-        return usual._replace(consumer=DEPLOYMENT_SECONDS_MAX, ordered=DEPLOYMENT_SECONDS_MAX + lock)
+        # Go's ordered consumer gives no lock back, so each of several deployments can lock a queue again before it has moved.
+        locked = math.ceil(period.event_seconds) if (period.event, client) == ("filter", "go") else 0
+        return usual._replace(consumer=DEPLOYMENT_SECONDS_MAX, ordered=locked + DEPLOYMENT_SECONDS_MAX)
     if period.cause is Cause.FAULT and (client == "go" or has_new_filter and client not in GRPC_CLIENTS):
         return usual._replace(consumer=TIMEOUT_SECONDS_MAX, ordered=TIMEOUT_SECONDS_MAX)
     if period.cause is Cause.FAULT and client in GRPC_CLIENTS:

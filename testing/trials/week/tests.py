@@ -121,8 +121,13 @@ class Judge(unittest.TestCase):
             self.assertEqual(self.clients_that_may_pause(event, Pauses(7, 7, 7)), set(CLIENTS), event)
             for pauses in [Pauses(30, 2, 2), Pauses(2, 120, 2), Pauses(2, 2, 170)]:
                 self.assertEqual(self.clients_that_may_pause(event, pauses), set(), event)
-            waits_twice = {"go"} if event == "filter" else set()
-            self.assertEqual(self.clients_that_may_pause(event, Pauses(2, 2, 120)), waits_twice, event)
+            self.assertEqual(self.clients_that_may_pause(event, Pauses(2, 2, 120)), set(), event)
+
+    def test_an_ordered_queue_of_go_must_move_soon_after_the_last_of_several_deployments(self) -> None:
+        period = Period("filter", Cause.APPLICATIONS, 0, 250, event_seconds=120)
+        for client, seconds, fails in [("go", 200, False), ("go", 230, True), ("java5", 120, True)]:
+            change = replace(self.costs()[0], period=period, pauses={client: Pauses(2, 2, seconds)})
+            self.assertEqual(bool(missed_targets([change], [])), fails, (client, seconds))
 
     def test_a_failed_send_that_is_stored_later_is_no_pause_of_the_consumer(self) -> None:
         self.topics["plain"][60].arrived, self.topics["plain"][60].error = 90, "timeout"
