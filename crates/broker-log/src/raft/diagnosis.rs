@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use config::{Config, Identity};
 use raft_log::Role;
-use raft_rules::{Activity, Cause, GroupView, Place, ReplicaFacts, Unfit, diagnose};
+use raft_rules::{Activity, Cause, GroupView, Objection, Place, ReplicaFacts, Unfit, diagnose};
 
 use super::replica::RaftReplica;
 use crate::BrokerLog;
@@ -45,7 +45,7 @@ impl RaftReplica {
             identity: self.group_identity(),
             activity: self.activity(),
             unfit,
-            objection: self.objection().filter(|_| self.activity() != Activity::Follows),
+            objection: self.own_objection(),
             ..configured_facts(&self.config.get(), &self.identity)
         });
         let earlier = self.waiting.view().filter(|_| self.waits()).unwrap_or_default();
@@ -71,7 +71,15 @@ impl RaftReplica {
     /// must not be taken for replicas without their volumes.
     fn is_outdated(&self, view: &GroupView) -> bool {
         let has_first_entry = view.own.last.is_none() && self.log.last_entry().is_some();
-        has_first_entry || (view.own.is_founding && self.log.status().borrow().committed.is_some())
+        let has_first_commit = view.own.is_founding && self.log.status().borrow().committed.is_some();
+        let knows_of_founding =
+            view.own.place == Place::Empty && view.own.objection.is_none() && self.own_objection().is_some();
+        has_first_entry || has_first_commit || knows_of_founding
+    }
+
+    /// What a name server holds against this replica. That does not matter while it follows a leader.
+    fn own_objection(&self) -> Option<(String, Objection)> {
+        self.objection().filter(|_| self.activity() != Activity::Follows)
     }
 
     fn activity(&self) -> Activity {

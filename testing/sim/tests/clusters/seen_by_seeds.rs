@@ -246,3 +246,35 @@ fn a_receive_whose_endpoint_was_paused_beyond_its_polling_time_takes_no_message(
         assert_eq!(wire.pop(member(leader), "T", "G", SECOND).await.map(|popped| popped.len()), Some(1));
     });
 }
+
+/// The replica waits seconds for its silent peer, so the answer of the other peer is older than the name server's word.
+#[test]
+fn a_replica_that_misses_the_founding_of_its_group_blames_no_volume() {
+    let mut said = Vec::new();
+    for late_ms in (2_000..8_000).step_by(500) {
+        let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        tokio.expect("a runtime").block_on(async {
+            let runtime = Runtime::simulated(1, 0);
+            let mut cluster = Cluster::new(Shape::Group(3), 1, Vec::new(), &runtime);
+            cluster.network().cut(address(1), address(2));
+            for number in Vec::from_iter(cluster.name_servers().chain([1, 3])) {
+                cluster.machine_mut(number).start();
+            }
+            sleep(Duration::from_millis(late_ms)).await;
+            cluster.machine_mut(2).start();
+            let probe = Probe::new(Arc::new(cluster.view(&runtime)));
+            for _ in 0..100 {
+                sleep(Duration::from_millis(200)).await;
+                said.extend(probe.advice(member(2)).await);
+            }
+            assert_eq!(said.iter().find(|advice| advice.contains("volume")), None, "{late_ms} ms");
+            assert!(cluster.leader().is_some(), "{late_ms} ms");
+            cluster.machines().for_each(|machine| machine.kill());
+            sleep(Duration::from_millis(1)).await;
+        });
+    }
+    assert!(
+        said.iter().any(|advice| advice.contains("start n1")),
+        "the replica has never waited for the founder"
+    );
+}
