@@ -134,7 +134,7 @@ impl Broker {
                 network.among_members(),
             ));
             let services = services::start(&parts, &tasks, &forwarder)?;
-            let clients = Arc::clone(&parts.clients);
+            let (clients, health) = (Arc::clone(&parts.clients), Arc::clone(&parts.health));
             let table = request_rows::table(&parts, &tasks);
             let latency = metrics::are_wanted(&parts.config.get())
                 .then(|| Arc::new(RpcLatency::new(table.codes(), parts.runtime.clone())));
@@ -150,7 +150,13 @@ impl Broker {
                 forwarder: Arc::clone(&forwarder),
                 guard: parts.guard.clone().map(|guard| guard as _),
                 workers: Arc::clone(&parts.workers),
-                closed: Box::new(move |connection| clients.closed(connection)),
+                closed: Box::new(move |connection| {
+                    if health.sheds_clients() {
+                        clients.dismissed(connection)
+                    } else {
+                        clients.closed(connection)
+                    }
+                }),
             });
             dispatch.start(&tasks);
             host_names::start(&tasks, &parts);

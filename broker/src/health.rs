@@ -19,10 +19,6 @@ const CHECK_COUNTS_FOR: Duration = Duration::from_secs(35);
 const ALIVE_WITHIN: Duration = Duration::from_secs(4);
 /// How long a cut-off replica keeps a new client: its request waits for a leader for 2 s, and then fails with the reason.
 const NEW_CLIENT_KEPT_FOR: Duration = Duration::from_millis(2_500);
-/// After so long, balancers have noticed that a replica is cut off. A client that still comes has no better replica.
-const CUT_OFF_NOTICED_AFTER: Duration = Duration::from_secs(20);
-/// How long such a client is kept. It can pull committed messages meanwhile, and then looks for a leader again.
-const STRANDED_CLIENT_KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// Whether a broker can serve clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,7 +46,6 @@ pub(crate) struct Health {
 #[derive(Debug, Default)]
 struct State {
     readiness: Readiness,
-    cut_off_since: Option<Instant>,
     is_closing: bool,
     has_probe: bool,
     /// When each drain time was last asked for. These are whole seconds, up to 30.
@@ -59,10 +54,7 @@ struct State {
 
 impl Health {
     pub(crate) fn set(&self, readiness: Readiness) {
-        let mut state = self.state.lock();
-        state.readiness = readiness;
-        state.cut_off_since =
-            (readiness == Readiness::CutOff).then(|| state.cut_off_since.unwrap_or_else(Instant::now));
+        self.state.lock().readiness = readiness;
     }
 
     /// Fails readiness checks from now on. Returns the time at which every balancer will have noticed.
@@ -104,12 +96,9 @@ impl Health {
 
     /// Makes the remoting clients reconnect.
     pub(crate) fn reset_clients(&self) {
-        let is_noticed =
-            self.state.lock().cut_off_since.is_some_and(|at| at.elapsed() >= CUT_OFF_NOTICED_AFTER);
-        let kept_for = if is_noticed { STRANDED_CLIENT_KEPT_FOR } else { NEW_CLIENT_KEPT_FOR };
         let clients: Vec<_> = self.clients.read().values().cloned().collect();
         for (connection, since) in clients {
-            if since.elapsed() >= kept_for {
+            if since.elapsed() >= NEW_CLIENT_KEPT_FOR {
                 connection.reset();
             }
         }

@@ -5,9 +5,9 @@ mod filter_changes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use progress::Membership;
 use protocol::body::{Body, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
 use protocol::header::{
@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 use self::filter_changes::FilterChanges;
 pub(crate) use self::filter_changes::FilterOf;
 use super::consumers::{ConsumerGroup, ConsumerSettings};
-use super::copied::PeerList;
+use super::copied::{HEARTBEAT_WITHIN, PeerList};
 use super::lite_channels::LiteChannels;
 use super::members::text_of;
 use super::registry::{Client, ClientRegistry, Registered, RegistryLimits};
@@ -47,6 +47,8 @@ pub(crate) struct Clients {
     registry: RwLock<ClientRegistry>,
     /// False on a replica until it has copied its peers' consumers.
     has_copied: watch::Sender<bool>,
+    /// The closed connections whose consumers stay members, and until when.
+    dismissed: Mutex<Vec<(u64, Instant)>>,
     lite_channels: LiteChannels,
     filter_changes: FilterChanges,
     groups: Arc<GroupTable>,
@@ -104,6 +106,7 @@ impl Clients {
         Self {
             registry: RwLock::new(ClientRegistry::new(limits)),
             has_copied,
+            dismissed: Mutex::default(),
             lite_channels: LiteChannels::default(),
             filter_changes: FilterChanges::default(),
             groups,
@@ -363,12 +366,27 @@ impl Clients {
         }
     }
 
+    /// The same on a replica that disconnects its clients. A consumer stays a member until its next heartbeat is due: if it finds no
+    /// better replica, it returns, and its pulls rely on its subscriptions.
+    pub(crate) fn dismissed(&self, connection_id: u64) {
+        if self.read().consumer_id(connection_id).is_none() {
+            return self.closed(connection_id);
+        }
+        self.registry.write().unregister_producers(connection_id);
+        self.dismissed.lock().push((connection_id, self.runtime.now() + HEARTBEAT_WITHIN));
+    }
+
     /// Removes the clients that were silent for too long, and closes their connections.
     pub(crate) fn expire(&self) {
+        let now = self.runtime.now();
+        let overdue = Vec::from_iter(self.dismissed.lock().extract_if(.., |(_, until)| *until <= now));
+        for (connection_id, _) in overdue {
+            self.closed(connection_id);
+        }
         self.expire_filter_changes();
-        self.lite_channels.expire(self.runtime.now());
+        self.lite_channels.expire(now);
         let silence_max = self.config.get().broker.channel_expired_timeout.duration();
-        let expired = self.registry.write().expire(self.runtime.now(), silence_max);
+        let expired = self.registry.write().expire(now, silence_max);
         for channel in expired.connections {
             tracing::info!(peer = %channel.peer(), "closing a client that sends no heartbeats");
             channel.close();

@@ -1,7 +1,7 @@
 //! The registry of clients: pure, generic over the connection; time is an argument.
 //!
-//! Always true: a connection that is closed or silent for too long is in no group, and a group without members does not exist.
-//! Everything that heartbeats can grow has a limit. Heartbeats write to it; pulls and sends read it.
+//! Always true: a connection that is reported closed, or is silent for too long, is in no group, and a group without members does not
+//! exist. Everything that heartbeats can grow has a limit. Heartbeats write to it; pulls and sends read it.
 
 use super::consumers::{ConsumerGroup, ConsumerSettings};
 use super::copied::CopiedGroups;
@@ -296,6 +296,14 @@ impl<C: Clone> ClientRegistry<C> {
         }
     }
 
+    /// Removes a connection from all groups of producers.
+    pub(super) fn unregister_producers(&mut self, connection_id: u64) {
+        let Some(memberships) = self.connections.get_mut(&connection_id) else { return };
+        for group in memberships.producers.drain() {
+            self.producers.remove(&group, connection_id);
+        }
+    }
+
     /// Removes a consumer from its group; returns whether it was a member.
     pub fn unregister_consumer(&mut self, group: &str, connection_id: u64) -> bool {
         if let Some(memberships) = self.connections.get_mut(&connection_id) {
@@ -306,10 +314,8 @@ impl<C: Clone> ClientRegistry<C> {
 
     /// Removes a closed connection; returns the consumer groups that lost a member.
     pub fn closed(&mut self, connection_id: u64) -> BTreeSet<String> {
+        self.unregister_producers(connection_id);
         let Some(memberships) = self.connections.remove(&connection_id) else { return BTreeSet::new() };
-        for group in &memberships.producers {
-            self.producers.remove(group, connection_id);
-        }
         let left = memberships.consumers.into_keys().filter(|group| self.leave(group, connection_id));
         left.map(String::from).collect()
     }

@@ -5,11 +5,13 @@ use std::time::Duration;
 use broker::Broker;
 use daemon::Shutdown;
 use grpc::messages::{Code, HeartbeatRequest, HeartbeatResponse};
-use tokio::time::{Instant, sleep};
+use protocol::header::PullMessageRequestHeader;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{PROXY, proxy};
 use super::support::{CLIENT, Caller, World, address, bodies, followers, message, pass};
-use crate::support::{Client, plain_answer, until_asked};
+use crate::consumers::members;
+use crate::support::{Client, plain_answer, pull_header, until_asked};
 
 const BALANCER: (&str, &str) = ("raftGroupAddress", "lb:10911");
 
@@ -136,26 +138,39 @@ async fn a_cut_off_replica_disconnects_its_clients_only_behind_a_balancer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_that_returns_to_a_leader_without_a_majority_can_read_before_it_must_look_again() {
+async fn a_consumer_that_returns_to_a_leader_without_a_majority_reads_before_its_next_heartbeat() {
     let world = World::new();
     let (leader, _replicas) = world.group(&[BALANCER]).await;
-    let consumer = Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
-    consumer.send("T", 0, "committed", "").await;
-    consumer.pull_found("G", "T", 0, 0).await;
+    let connect = || Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
     let pass_with_checks = async |seconds| {
         for _ in 0..seconds {
             status(&world, leader, 10911, "/readyz").await;
             pass(1).await;
         }
     };
+    let (consumer, departing) = (connect(), connect());
+    consumer.send("T", 0, "committed", "").await;
+    consumer.consume("stays", "G", "T", "*").await;
+    departing.consume("departs", "G", "T", "*").await;
+    pass_with_checks(1).await;
+    departing.connection().await.reset();
+    pass_with_checks(1).await;
+    assert_eq!(members(&consumer, "G").await.1, ["stays"], "a ready replica keeps no closed connection");
+
     followers(leader).into_iter().for_each(|other| world.kill(other));
-    pass_with_checks(30).await;
-    assert_eq!(consumer.pull("G", "T", 0, 0).await.bodies(), ["committed"]);
-    let connection = consumer.connection().await;
-    pass_with_checks(20).await;
-    assert!(!connection.is_closed());
-    pass_with_checks(15).await;
-    assert!(connection.is_closed());
+    // Java's push consumer leaves its subscription out of its pulls.
+    let header = PullMessageRequestHeader { sys_flag: 0, subscription: None, ..pull_header("G", "T", 0, 0) };
+    for _ in 0..4 {
+        let connection = consumer.connection().await;
+        pass_with_checks(8).await;
+        assert!(connection.is_closed());
+        assert_eq!(consumer.pull_with(&header).await.bodies(), ["committed"]);
+    }
+    pass_with_checks(25).await;
+    let without_heartbeats = consumer.pull_with(&header);
+    assert!(
+        !matches!(timeout(Duration::from_secs(3), without_heartbeats).await, Ok(pulled) if pulled.code == 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]
