@@ -144,10 +144,11 @@ fn answer_pop(receive: &Receive, reply: Reply, received: Received) {
     reply.answer_slices(head, messages.into_iter().map(|message| message.record).collect(), bytes);
 }
 
-/// Makes the messages of an answer that reached no client visible at once, without counting an attempt.
+/// Makes the messages of an answer that reached no client visible at once, without counting an attempt. A pop for no
+/// messages only shows those of another pop with its attempt id, which may have reached the client.
 pub(crate) fn take_back(request: &Request, answer: &RemotingCommand) -> Vec<RemotingCommand> {
-    let asked = request.header::<PopLiteMessageRequestHeader>();
-    let (Ok(asked), Ok(popped)) = (asked, answer.header::<PopLiteMessageResponseHeader>()) else {
+    let asked = request.header::<PopLiteMessageRequestHeader>().ok().filter(|asked| asked.max_msg_num > 0);
+    let (Some(asked), Ok(popped)) = (asked, answer.header::<PopLiteMessageResponseHeader>()) else {
         return Vec::new();
     };
     let counts = popped.order_count_info.as_deref().unwrap_or_default().split(';');

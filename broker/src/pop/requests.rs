@@ -64,10 +64,11 @@ fn pop(popper: &Arc<Popper>, request: Request, reply: Reply) {
     }
 }
 
-/// Makes the messages of an answer that reached no client visible at once, without counting an attempt.
+/// Makes the messages of an answer that reached no client visible at once, without counting an attempt. A pop for no
+/// messages only shows those of another pop with its attempt id, which may have reached the client.
 pub(crate) fn take_back(request: &Request, answer: &RemotingCommand) -> Vec<RemotingCommand> {
-    let asked = request.header::<PopMessageRequestHeader>();
-    let (Ok(asked), Ok(popped)) = (asked, answer.header::<PopMessageResponseHeader>()) else {
+    let asked = request.header::<PopMessageRequestHeader>().ok().filter(|asked| asked.max_msg_nums > 0);
+    let (Some(asked), Ok(popped)) = (asked, answer.header::<PopMessageResponseHeader>()) else {
         return Vec::new();
     };
     let again = |message: MessageView<'_>| {

@@ -7,13 +7,17 @@ use futures_util::{StreamExt, stream};
 use grpc::Client;
 use grpc::messages::telemetry_command::Command;
 use grpc::messages::*;
+use protocol::RequestCode;
+use protocol::header::PopMessageRequestHeader;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::cluster::{NAMES, NAMESRV, name_server};
 use super::lite::{KEYS, PARENT, create, subscribe};
-use super::support::{CLIENT, Caller, Duration_, GROUP, Received, World, address, bodies, message, pass};
+use super::support::{
+    CLIENT, Caller, Duration_, GROUP, Received, World, address, bodies, followers, message, pass,
+};
 
 /// The frame of SETTINGS with which nginx begins.
 const NGINX_SETTINGS: &[u8] = b"\0\0\x12\x04\0\0\0\0\0\0\x01\0\0\0\0\0\x02\0\0\0\0\0\x04\x7f\xff\xff\xff";
@@ -189,6 +193,43 @@ async fn a_repetition_that_waits_gets_what_its_first_copy_takes() {
         };
         let (again, ()) = join(receive(&scene.client, "first", 20), send).await;
         assert_eq!(bodies(&again), ["lost"], "{kind:?} {names}");
+    }
+}
+
+/// An endpoint asks with a pop for no messages whether another copy of a receive has got any.
+#[tokio::test(start_paused = true)]
+async fn an_unread_response_returns_its_messages_unless_they_are_those_of_another_copy() {
+    for is_question in [false, true] {
+        let world = World::new();
+        let (leader, _replicas) = world.group(&[]).await;
+        let follower = followers(leader)[0];
+        let connect =
+            |number| crate::support::Client::on(world.host(CLIENT), &format!("{}:10911", address(number)));
+        let pop = |holder: &str, max_msg_nums| PopMessageRequestHeader {
+            consumer_group: "G".into(),
+            topic: "T".into(),
+            queue_id: -1,
+            max_msg_nums,
+            invisible_time: 60_000,
+            attempt_id: Some("attempt".into()),
+            held_by: Some(holder.into()),
+            ..PopMessageRequestHeader::default()
+        };
+        let (consumer, gone) = (connect(leader), connect(follower));
+        gone.send("T", 0, "held", "").await;
+        consumer.consume("c", "G", "T", "*").await;
+        if is_question {
+            assert!(!consumer.ask(RequestCode::PopMessage, &pop("c", 1)).await.body.is_empty());
+        }
+        world.network.cut_one_way(address(leader), address(follower));
+        let unread = pop("c", i32::from(!is_question));
+        timeout(Duration::from_millis(20), gone.ask(RequestCode::PopMessage, &unread)).await.unwrap_err();
+        gone.connection().await.reset();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        world.network.mend(address(leader), address(follower));
+        pass(1).await;
+        let of_other = consumer.ask(RequestCode::PopMessage, &pop("other", 1)).await;
+        assert_eq!(of_other.body.is_empty(), is_question, "{of_other:?}");
     }
 }
 
