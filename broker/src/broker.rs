@@ -135,6 +135,7 @@ impl Broker {
             ));
             let services = services::start(&parts, &tasks, &forwarder)?;
             let (clients, health) = (Arc::clone(&parts.clients), Arc::clone(&parts.health));
+            let live_config = Arc::clone(&parts.config);
             let table = request_rows::table(&parts, &tasks);
             let latency = metrics::are_wanted(&parts.config.get())
                 .then(|| Arc::new(RpcLatency::new(table.codes(), parts.runtime.clone())));
@@ -151,7 +152,7 @@ impl Broker {
                 guard: parts.guard.clone().map(|guard| guard as _),
                 workers: Arc::clone(&parts.workers),
                 closed: Box::new(move |connection| {
-                    if health.sheds_clients() {
+                    if health.sheds_clients() && live_config.get().has_group_address() {
                         clients.dismissed(connection)
                     } else {
                         clients.closed(connection)
