@@ -7,8 +7,8 @@ use futures_util::{StreamExt, stream};
 use grpc::Client;
 use grpc::messages::telemetry_command::Command;
 use grpc::messages::*;
-use protocol::RequestCode;
-use protocol::header::PopMessageRequestHeader;
+use protocol::header::{PopLiteMessageRequestHeader, PopMessageRequestHeader};
+use protocol::{RemotingCommand, RequestCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -18,6 +18,7 @@ use super::lite::{KEYS, PARENT, create, subscribe};
 use super::support::{
     CLIENT, Caller, Duration_, GROUP, Received, World, address, bodies, followers, message, pass,
 };
+use crate::lite_groups;
 
 /// The frame of SETTINGS with which nginx begins.
 const NGINX_SETTINGS: &[u8] = b"\0\0\x12\x04\0\0\0\0\0\0\x01\0\0\0\0\0\x02\0\0\0\0\0\x04\x7f\xff\xff\xff";
@@ -199,37 +200,56 @@ async fn a_repetition_that_waits_gets_what_its_first_copy_takes() {
 /// An endpoint asks with a pop for no messages whether another copy of a receive has got any.
 #[tokio::test(start_paused = true)]
 async fn an_unread_response_returns_its_messages_unless_they_are_those_of_another_copy() {
-    for is_question in [false, true] {
+    for (is_lite, is_question) in [(false, false), (false, true), (true, false), (true, true)] {
         let world = World::new();
-        let (leader, _replicas) = world.group(&[]).await;
+        let (leader, _replicas) = world.group(&KEYS).await;
         let follower = followers(leader)[0];
         let connect =
             |number| crate::support::Client::on(world.host(CLIENT), &format!("{}:10911", address(number)));
-        let pop = |holder: &str, max_msg_nums| PopMessageRequestHeader {
-            consumer_group: "G".into(),
-            topic: "T".into(),
-            queue_id: -1,
-            max_msg_nums,
-            invisible_time: 60_000,
-            attempt_id: Some("attempt".into()),
-            held_by: Some(holder.into()),
-            ..PopMessageRequestHeader::default()
+        let pop = |attempt: &str, count| {
+            let (attempt_id, invisible_time) = (Some(attempt.into()), 60_000);
+            if is_lite {
+                let header = PopLiteMessageRequestHeader {
+                    client_id: "c".into(),
+                    consumer_group: "L".into(),
+                    topic: "P".into(),
+                    max_msg_num: count,
+                    invisible_time,
+                    attempt_id,
+                    ..Default::default()
+                };
+                return RemotingCommand::request_with(RequestCode::PopLiteMessage, &header);
+            }
+            let header = PopMessageRequestHeader {
+                consumer_group: "G".into(),
+                topic: "T".into(),
+                queue_id: -1,
+                max_msg_nums: count,
+                invisible_time,
+                attempt_id,
+                held_by: Some("c".into()),
+                ..Default::default()
+            };
+            RemotingCommand::request_with(RequestCode::PopMessage, &header)
         };
         let (consumer, gone) = (connect(leader), connect(follower));
         gone.send("T", 0, "held", "").await;
         consumer.consume("c", "G", "T", "*").await;
+        lite_groups::create(&consumer, &[]).await;
+        lite_groups::subscribe(&consumer, "c", &["h"]).await;
+        lite_groups::send(&consumer, &["held"]).await;
         if is_question {
-            assert!(!consumer.ask(RequestCode::PopMessage, &pop("c", 1)).await.body.is_empty());
+            assert!(!consumer.call(pop("attempt", 1)).await.body.is_empty());
         }
         world.network.cut_one_way(address(leader), address(follower));
-        let unread = pop("c", i32::from(!is_question));
-        timeout(Duration::from_millis(20), gone.ask(RequestCode::PopMessage, &unread)).await.unwrap_err();
+        let unread = pop("attempt", i32::from(!is_question));
+        timeout(Duration::from_millis(20), gone.call(unread)).await.unwrap_err();
         gone.connection().await.reset();
         tokio::time::sleep(Duration::from_millis(20)).await;
         world.network.mend(address(leader), address(follower));
         pass(1).await;
-        let of_other = consumer.ask(RequestCode::PopMessage, &pop("other", 1)).await;
-        assert_eq!(of_other.body.is_empty(), is_question, "{of_other:?}");
+        let next = consumer.call(pop("next", 1)).await;
+        assert_eq!(next.body.is_empty(), is_question, "lite: {is_lite}, {next:?}");
     }
 }
 
