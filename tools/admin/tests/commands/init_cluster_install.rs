@@ -224,3 +224,27 @@ fn an_offer_that_an_earlier_copy_has_left_blocks_no_merged_file() {
     workstation.install("").unwrap();
     workstation.init("");
 }
+
+#[test]
+fn the_balancer_refuses_a_port_only_if_another_program_keeps_haproxy_from_it() {
+    let workstation = Workstation::with_cluster(&format!("{HOSTS} --load-balancer lb"));
+    for (port, address, program, is_refused) in [
+        (10911, "0.0.0.0", "nginx", true),
+        (8081, "*", "java", true),
+        (10911, "0.0.0.0", "haproxy", false),
+        (10911, "[::]", "nginx", false),
+        (443, "0.0.0.0", "nginx", false),
+    ] {
+        // The check changes nothing, so these functions can stand for root, the packages and the machine's sockets.
+        let line = format!(
+            r#"id() {{ echo 0; }}; hash() {{ :; }}
+            ss() {{ [[ $2 != *:{port} ]] || echo 'LISTEN 0 128 {address}:{port} {address}:* users:(("{program}",pid=7,fd=3))'; }}
+            . "$0" --check --accept-copy"#
+        );
+        let script = workstation.path("load-balancer/install");
+        let output = Command::new("bash").args(["-c", &line]).arg(script).output().unwrap();
+        let errors = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.success(), !is_refused, "{port} {address} {program}: {errors}");
+        assert_eq!(errors.contains(&format!("needs port {port}, on which {program} listens")), is_refused);
+    }
+}
