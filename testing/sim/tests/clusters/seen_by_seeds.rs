@@ -23,19 +23,26 @@ fn with_group(test: impl AsyncFnOnce(&mut Cluster, &Wire, u8)) {
 
 /// The same for the first group of any cluster.
 fn with_shape(shape: Shape, test: impl AsyncFnOnce(&mut Cluster, &Wire, u8)) {
+    with_stopped(shape, async |cluster, runtime| {
+        cluster.start_all();
+        sleep(10 * SECOND).await;
+        let leader = cluster.leader().expect("a leader");
+        let wire = Wire::new(Arc::new(cluster.view(runtime)));
+        assert!(matches!(wire.set_topic(member(leader), "T", 1).await, Ended::Ok(_)));
+        assert!(matches!(wire.make_group(member(leader), "G").await, Ended::Ok(_)));
+        test(cluster, &wire, leader).await;
+    });
+}
+
+/// Runs a test with a cluster whose machines have not started yet.
+fn with_stopped(shape: Shape, test: impl AsyncFnOnce(&mut Cluster, &Runtime)) {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     tokio.expect("a runtime").block_on(async {
         let runtime = Runtime::simulated(1, 0);
         // Messages are deleted when an operator asks for it.
         let keys = vec![("fileReservedTime", "0".to_owned())];
         let mut cluster = Cluster::new(shape, 1, keys, &runtime);
-        cluster.start_all();
-        sleep(10 * SECOND).await;
-        let leader = cluster.leader().expect("a leader");
-        let wire = Wire::new(Arc::new(cluster.view(&runtime)));
-        assert!(matches!(wire.set_topic(member(leader), "T", 1).await, Ended::Ok(_)));
-        assert!(matches!(wire.make_group(member(leader), "G").await, Ended::Ok(_)));
-        test(&mut cluster, &wire, leader).await;
+        test(&mut cluster, &runtime).await;
         cluster.machines().for_each(|machine| machine.kill());
         sleep(Duration::from_millis(1)).await;
     });
@@ -252,25 +259,20 @@ fn a_receive_whose_endpoint_was_paused_beyond_its_polling_time_takes_no_message(
 fn a_replica_that_misses_the_founding_of_its_group_blames_no_volume() {
     let mut said = Vec::new();
     for late_ms in (2_000..8_000).step_by(500) {
-        let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        tokio.expect("a runtime").block_on(async {
-            let runtime = Runtime::simulated(1, 0);
-            let mut cluster = Cluster::new(Shape::Group(3), 1, Vec::new(), &runtime);
+        with_stopped(Shape::Group(3), async |cluster, runtime| {
             cluster.network().cut(address(1), address(2));
             for number in Vec::from_iter(cluster.name_servers().chain([1, 3])) {
                 cluster.machine_mut(number).start();
             }
             sleep(Duration::from_millis(late_ms)).await;
             cluster.machine_mut(2).start();
-            let probe = Probe::new(Arc::new(cluster.view(&runtime)));
+            let probe = Probe::new(Arc::new(cluster.view(runtime)));
             for _ in 0..100 {
                 sleep(Duration::from_millis(200)).await;
                 said.extend(probe.advice(member(2)).await);
             }
             assert_eq!(said.iter().find(|advice| advice.contains("volume")), None, "{late_ms} ms");
             assert!(cluster.leader().is_some(), "{late_ms} ms");
-            cluster.machines().for_each(|machine| machine.kill());
-            sleep(Duration::from_millis(1)).await;
         });
     }
     assert!(
