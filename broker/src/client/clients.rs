@@ -1,14 +1,13 @@
 //! The clients of one broker: registers them, expires them, and notifies the members of a group when they have to
 //! rebalance.
 
-mod dismissed;
 mod filter_changes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use progress::Membership;
 use protocol::body::{Body, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
 use protocol::header::{
@@ -19,11 +18,10 @@ use protocol::{LanguageCode, RemotingCommand, RequestCode};
 use runtime::Runtime;
 use tokio::sync::{oneshot, watch};
 
-use self::dismissed::Dismissed;
 use self::filter_changes::FilterChanges;
 pub(crate) use self::filter_changes::FilterOf;
 use super::consumers::{ConsumerGroup, ConsumerSettings};
-use super::copied::PeerList;
+use super::copied::{HEARTBEAT_WITHIN, PeerList};
 use super::lite_channels::LiteChannels;
 use super::members::text_of;
 use super::registry::{Client, ClientRegistry, Registered, RegistryLimits};
@@ -49,7 +47,8 @@ pub(crate) struct Clients {
     registry: RwLock<ClientRegistry>,
     /// False on a replica until it has copied its peers' consumers.
     has_copied: watch::Sender<bool>,
-    dismissed: Dismissed,
+    /// The closed connections whose filters are kept, and until when.
+    dismissed: Mutex<Vec<(u64, Instant)>>,
     lite_channels: LiteChannels,
     filter_changes: FilterChanges,
     groups: Arc<GroupTable>,
@@ -107,7 +106,7 @@ impl Clients {
         Self {
             registry: RwLock::new(ClientRegistry::new(limits)),
             has_copied,
-            dismissed: Dismissed::default(),
+            dismissed: Mutex::default(),
             lite_channels: LiteChannels::default(),
             filter_changes: FilterChanges::default(),
             groups,
@@ -238,8 +237,6 @@ impl Clients {
             // It was closed during this call, maybe after `closed` ran for it, so it must be removed here. That also holds for a
             // refused heartbeat: some of its groups may have the client.
             self.closed(client.connection_id);
-        } else {
-            self.end_dismissed(&client.client_id);
         }
         outcome
     }
@@ -369,10 +366,24 @@ impl Clients {
         }
     }
 
+    /// The same on a replica that disconnects its clients. A consumer's filters stay until its next heartbeat is overdue: if it finds
+    /// no better replica, it returns, and the pulls of its group rely on them.
+    pub(crate) fn dismissed(&self, connection_id: u64) {
+        let changed = self.registry.write().dismiss(connection_id);
+        if changed.is_empty() {
+            return self.closed(connection_id);
+        }
+        self.dismissed.lock().push((connection_id, self.runtime.now() + HEARTBEAT_WITHIN));
+        changed.iter().for_each(|group| self.notify_members(group));
+    }
+
     /// Removes the clients that were silent for too long, and closes their connections.
     pub(crate) fn expire(&self) {
         let now = self.runtime.now();
-        self.expire_dismissed(now);
+        let overdue = Vec::from_iter(self.dismissed.lock().extract_if(.., |(_, until)| *until <= now));
+        for (connection_id, _) in overdue {
+            self.closed(connection_id);
+        }
         self.expire_filter_changes();
         self.lite_channels.expire(now);
         let silence_max = self.config.get().broker.channel_expired_timeout.duration();

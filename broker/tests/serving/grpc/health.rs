@@ -5,7 +5,6 @@ use std::time::Duration;
 use broker::Broker;
 use daemon::Shutdown;
 use grpc::messages::{Code, HeartbeatRequest, HeartbeatResponse};
-use protocol::body::{Body, ConsumerConnection};
 use protocol::header::PullMessageRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use tokio::time::{Instant, sleep, timeout};
@@ -13,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cluster::{PROXY, proxy};
 use super::support::{CLIENT, Caller, World, address, bodies, followers, message, pass};
 use crate::consumers::members;
-use crate::support::{Client, plain_answer, producer, pull_header, until_asked};
+use crate::support::{Client, plain_answer, pull_header, until_asked};
 
 const BALANCER: (&str, &str) = ("raftGroupAddress", "lb:10911");
 
@@ -176,35 +175,32 @@ async fn a_consumer_that_returns_to_a_leader_without_a_majority_reads_before_its
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_that_was_disconnected_leaves_at_once_after_an_unregistration_or_a_later_connection() {
-    for keys in [&[BALANCER][..], &[]] {
-        let world = World::new();
-        let (leader, _replicas) = world.group(keys).await;
-        let connect = || Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
-        let [stays, unregisters, dies] = [connect(), connect(), connect()];
-        stays.send("T", 0, "committed", "").await;
-        for (client, id) in [(&stays, "stays"), (&unregisters, "unregisters"), (&dies, "dies")] {
-            client.consume(id, "G", "T", "*").await;
-        }
-        status(&world, leader, 10911, "/readyz").await;
-        followers(leader).into_iter().for_each(|other| world.network.cut(address(leader), address(other)));
-        pass(8).await;
-
-        let leave = RemotingCommand::request(RequestCode::UnregisterClient).with_ext("consumerGroup", "G");
-        assert_eq!(unregisters.call(leave.with_ext("clientID", "unregisters")).await.code, 0);
-        if keys.is_empty() {
-            dies.connection().await.reset();
-        } else {
-            dies.heartbeat(&producer("dies", "P")).await;
-        }
-        pass(1).await;
-        followers(leader).into_iter().for_each(|other| world.network.mend(address(leader), address(other)));
-        until_status(&world, leader, "/readyz", 200).await;
-        let list = RemotingCommand::request(RequestCode::GetConsumerConnectionList);
-        let list = ConsumerConnection::decode(&stays.call(list.with_ext("consumerGroup", "G")).await.body);
-        let ids = Vec::from_iter(list.unwrap().connection_set.into_iter().map(|member| member.client_id));
-        assert_eq!(ids, ["stays"], "{keys:?}");
+async fn a_disconnected_consumer_is_no_member_and_nobody_skips_the_messages_of_its_filter() {
+    let world = World::new();
+    let (leader, _replicas) = world.group(&[BALANCER, ("filterChangeWaitSeconds", "600")]).await;
+    let connect = || Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
+    let (old, new) = (connect(), connect());
+    for tag in ["paid", "refunded", "paid"] {
+        old.send("T", 0, tag, &format!("TAGS\u{1}{tag}\u{2}")).await;
     }
+    old.consume("old", "G", "T", "paid").await;
+    new.consume("new", "G", "T", "paid || refunded").await;
+    status(&world, leader, 10911, "/readyz").await;
+    followers(leader).into_iter().for_each(|other| world.network.cut(address(leader), address(other)));
+    let of_new = new.connection().await;
+    pass(8).await;
+    assert!(of_new.is_closed());
+    followers(leader).into_iter().for_each(|other| world.network.mend(address(leader), address(other)));
+    until_status(&world, leader, "/readyz", 200).await;
+    let transfer =
+        RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", &format!("n{leader}"));
+    assert_eq!(world.remoting(world.leader(&followers(leader)).await, transfer).await.unwrap().code, 0);
+    world.leader(&[leader]).await;
+    old.consume("old", "G", "T", "paid").await;
+    assert_eq!(members(&old, "G").await.1, ["old"]);
+    let header = PullMessageRequestHeader { sys_flag: 0, subscription: None, ..pull_header("G", "T", 0, 0) };
+    let pulled = old.pull_with(&header).await;
+    assert_eq!((pulled.bodies(), pulled.next), (vec!["paid"], 1));
 }
 
 #[tokio::test(start_paused = true)]
