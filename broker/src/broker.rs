@@ -134,8 +134,7 @@ impl Broker {
                 network.among_members(),
             ));
             let services = services::start(&parts, &tasks, &forwarder)?;
-            let (clients, health) = (Arc::clone(&parts.clients), Arc::clone(&parts.health));
-            let live_config = Arc::clone(&parts.config);
+            let clients = Arc::clone(&parts.clients);
             let table = request_rows::table(&parts, &tasks);
             let latency = metrics::are_wanted(&parts.config.get())
                 .then(|| Arc::new(RpcLatency::new(table.codes(), parts.runtime.clone())));
@@ -151,13 +150,7 @@ impl Broker {
                 forwarder: Arc::clone(&forwarder),
                 guard: parts.guard.clone().map(|guard| guard as _),
                 workers: Arc::clone(&parts.workers),
-                closed: Box::new(move |connection| {
-                    if health.sheds_clients() && live_config.get().has_group_address() {
-                        clients.dismissed(connection)
-                    } else {
-                        clients.closed(connection)
-                    }
-                }),
+                closed: Box::new(move |connection| clients.closed(connection)),
             });
             dispatch.start(&tasks);
             host_names::start(&tasks, &parts);

@@ -19,6 +19,8 @@ const CHECK_COUNTS_FOR: Duration = Duration::from_secs(35);
 const ALIVE_WITHIN: Duration = Duration::from_secs(4);
 /// How long a cut-off replica keeps a new client: its request waits for a leader for 2 s, and then fails with the reason.
 const NEW_CLIENT_KEPT_FOR: Duration = Duration::from_millis(2_500);
+/// A consumer repeats its held pulls, and asks for the members of its group, at least every 20 s.
+const USED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Whether a broker can serve clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,10 +39,18 @@ pub(crate) enum Readiness {
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     state: Mutex<State>,
-    /// The remoting connections of producers and consumers, by id, and since when.
-    clients: RwLock<BTreeMap<u64, (Arc<Connection>, Instant)>>,
+    /// The remoting connections of producers and consumers, by id.
+    clients: RwLock<BTreeMap<u64, Arc<Client>>>,
     probe_wanted: Notify,
     probe_passed: Notify,
+}
+
+#[derive(Debug)]
+struct Client {
+    connection: Arc<Connection>,
+    since: Instant,
+    /// When it last sent a request other than a heartbeat.
+    used_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Default)]
@@ -86,7 +96,19 @@ impl Health {
     /// Records the connection of a producer or a consumer. Those of `mqadmin` and the console are never reset.
     pub(crate) fn add_client(&self, connection: &Arc<Connection>) {
         if !self.clients.read().contains_key(&connection.id()) {
-            self.clients.write().insert(connection.id(), (Arc::clone(connection), Instant::now()));
+            let client = Client {
+                connection: Arc::clone(connection),
+                since: Instant::now(),
+                used_at: Mutex::default(),
+            };
+            self.clients.write().insert(connection.id(), Arc::new(client));
+        }
+    }
+
+    /// Records a request other than a heartbeat.
+    pub(crate) fn note_use(&self, connection: &Connection) {
+        if let Some(client) = self.clients.read().get(&connection.id()) {
+            *client.used_at.lock() = Some(Instant::now());
         }
     }
 
@@ -94,12 +116,14 @@ impl Health {
         self.clients.write().remove(&connection.id());
     }
 
-    /// Makes the remoting clients reconnect.
-    pub(crate) fn reset_clients(&self) {
+    /// Makes the remoting clients reconnect. A consumer also has a connection to each replica's own address, only for its heartbeats.
+    /// That one stays open: it leads to no other replica, and it keeps the member and its filters known here.
+    pub(crate) fn reset_clients(&self, is_consumer: impl Fn(u64) -> bool) {
         let clients: Vec<_> = self.clients.read().values().cloned().collect();
-        for (connection, since) in clients {
-            if since.elapsed() >= NEW_CLIENT_KEPT_FOR {
-                connection.reset();
+        for client in clients.iter().filter(|client| client.since.elapsed() >= NEW_CLIENT_KEPT_FOR) {
+            let is_used = client.used_at.lock().is_some_and(|at| at.elapsed() < USED_WITHIN);
+            if is_used || !is_consumer(client.connection.id()) {
+                client.connection.reset();
             }
         }
     }

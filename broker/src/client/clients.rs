@@ -5,9 +5,9 @@ mod filter_changes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{RwLock, RwLockReadGuard};
 use progress::Membership;
 use protocol::body::{Body, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
 use protocol::header::{
@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 use self::filter_changes::FilterChanges;
 pub(crate) use self::filter_changes::FilterOf;
 use super::consumers::{ConsumerGroup, ConsumerSettings};
-use super::copied::{HEARTBEAT_WITHIN, PeerList};
+use super::copied::PeerList;
 use super::lite_channels::LiteChannels;
 use super::members::text_of;
 use super::registry::{Client, ClientRegistry, Registered, RegistryLimits};
@@ -47,8 +47,6 @@ pub(crate) struct Clients {
     registry: RwLock<ClientRegistry>,
     /// False on a replica until it has copied its peers' consumers.
     has_copied: watch::Sender<bool>,
-    /// The closed connections whose filters are kept, and until when.
-    dismissed: Mutex<Vec<(u64, Instant)>>,
     lite_channels: LiteChannels,
     filter_changes: FilterChanges,
     groups: Arc<GroupTable>,
@@ -106,7 +104,6 @@ impl Clients {
         Self {
             registry: RwLock::new(ClientRegistry::new(limits)),
             has_copied,
-            dismissed: Mutex::default(),
             lite_channels: LiteChannels::default(),
             filter_changes: FilterChanges::default(),
             groups,
@@ -366,28 +363,12 @@ impl Clients {
         }
     }
 
-    /// The same on a replica that disconnects its clients. A consumer's filters stay until its next heartbeat is overdue: if it finds
-    /// no better replica, it returns, and the pulls of its group rely on them.
-    pub(crate) fn dismissed(&self, connection_id: u64) {
-        let changed = self.registry.write().dismiss(connection_id);
-        if changed.is_empty() {
-            return self.closed(connection_id);
-        }
-        self.dismissed.lock().push((connection_id, self.runtime.now() + HEARTBEAT_WITHIN));
-        changed.iter().for_each(|group| self.notify_members(group));
-    }
-
     /// Removes the clients that were silent for too long, and closes their connections.
     pub(crate) fn expire(&self) {
-        let now = self.runtime.now();
-        let overdue = Vec::from_iter(self.dismissed.lock().extract_if(.., |(_, until)| *until <= now));
-        for (connection_id, _) in overdue {
-            self.closed(connection_id);
-        }
         self.expire_filter_changes();
-        self.lite_channels.expire(now);
+        self.lite_channels.expire(self.runtime.now());
         let silence_max = self.config.get().broker.channel_expired_timeout.duration();
-        let expired = self.registry.write().expire(now, silence_max);
+        let expired = self.registry.write().expire(self.runtime.now(), silence_max);
         for channel in expired.connections {
             tracing::info!(peer = %channel.peer(), "closing a client that sends no heartbeats");
             channel.close();

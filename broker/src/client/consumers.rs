@@ -1,7 +1,7 @@
 //! The consumers of each group, and the group's subscriptions.
 //!
-//! Always true: a group exists only while it has a member, or a dismissed one's filters. Its topics are those of the last heartbeat,
-//! and its filter for each is the one with the highest version, as in RocketMQ. Unlike there, a filter ends with its last member.
+//! Always true: a group exists only while it has a member. Its topics are those of the last heartbeat, and its filter for each is the
+//! one with the highest version, as in RocketMQ. Unlike there, a filter ends with its last member.
 
 use super::members::{Filters, Member, text_of};
 use super::registry::Client;
@@ -31,7 +31,7 @@ pub struct ConsumerGroup<C> {
     /// Its subscriptions, by topic.
     pub subscriptions: BTreeMap<Box<str>, Arc<Subscription>>,
     pub(crate) members: HashMap<u64, Client<C>>,
-    /// What each of them has said about itself, by connection. That of a dismissed connection outlasts its membership.
+    /// What each of them has said about itself, by connection.
     pub(super) own: BTreeMap<u64, Member>,
     /// Their filters, by topic.
     pub(super) filters: BTreeMap<String, TopicFilters>,

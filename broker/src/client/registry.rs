@@ -1,6 +1,6 @@
 //! The registry of clients: pure, generic over the connection; time is an argument.
 //!
-//! Always true: a connection that is closed or silent for too long is in no group, and a group without members is not listed.
+//! Always true: a connection that is closed or silent for too long is in no group, and a group without members does not exist.
 //! Everything that heartbeats can grow has a limit. Heartbeats write to it; pulls and sends read it.
 
 use super::consumers::{ConsumerGroup, ConsumerSettings};
@@ -296,14 +296,6 @@ impl<C: Clone> ClientRegistry<C> {
         }
     }
 
-    /// Removes a connection from all groups of producers.
-    fn unregister_producers(&mut self, connection_id: u64) {
-        let Some(memberships) = self.connections.get_mut(&connection_id) else { return };
-        for group in memberships.producers.drain() {
-            self.producers.remove(&group, connection_id);
-        }
-    }
-
     /// Removes a consumer from its group; returns whether it was a member.
     pub fn unregister_consumer(&mut self, group: &str, connection_id: u64) -> bool {
         if let Some(memberships) = self.connections.get_mut(&connection_id) {
@@ -312,20 +304,12 @@ impl<C: Clone> ClientRegistry<C> {
         self.leave(group, connection_id)
     }
 
-    /// Ends a connection's memberships, and keeps its filters until [`Self::closed`]. Returns the consumer groups that lost a member.
-    pub(super) fn dismiss(&mut self, connection_id: u64) -> Vec<String> {
-        self.unregister_producers(connection_id);
-        let groups = self.connections.get(&connection_id).into_iter().flat_map(|of| of.consumers.keys());
-        let left = groups.filter_map(|name| {
-            self.consumers.get_mut(name)?.members.remove(&connection_id).map(|_| name.to_string())
-        });
-        left.collect()
-    }
-
     /// Removes a closed connection; returns the consumer groups that lost a member.
     pub fn closed(&mut self, connection_id: u64) -> BTreeSet<String> {
-        self.unregister_producers(connection_id);
         let Some(memberships) = self.connections.remove(&connection_id) else { return BTreeSet::new() };
+        for group in &memberships.producers {
+            self.producers.remove(group, connection_id);
+        }
         let left = memberships.consumers.into_keys().filter(|group| self.leave(group, connection_id));
         left.map(String::from).collect()
     }
@@ -350,20 +334,12 @@ impl<C: Clone> ClientRegistry<C> {
 
     /// A group of consumers, while it has members.
     pub fn consumer_group(&self, group: &str) -> Option<&ConsumerGroup<C>> {
-        self.filters_of(group).filter(|group| !group.members.is_empty())
-    }
-
-    /// The same while it has filters, which may be those of dismissed connections alone.
-    pub(super) fn filters_of(&self, group: &str) -> Option<&ConsumerGroup<C>> {
         self.consumers.get(group)
     }
 
     /// All groups of consumers that have members, with their names.
     pub fn consumer_groups(&self) -> impl Iterator<Item = (&str, &ConsumerGroup<C>)> {
-        self.consumers
-            .iter()
-            .filter(|(_, group)| !group.members.is_empty())
-            .map(|(name, group)| (&**name, group))
+        self.consumers.iter().map(|(name, group)| (&**name, group))
     }
 
     /// The settings of a group, and its subscription to a topic.
@@ -411,7 +387,7 @@ impl<C: Clone> ClientRegistry<C> {
 
     /// The groups whose members subscribe to a topic.
     pub fn groups_consuming(&self, topic: &str) -> BTreeSet<String> {
-        let groups = self.consumer_groups().filter(|(_, group)| group.subscriptions.contains_key(topic));
+        let groups = self.consumers.iter().filter(|(_, group)| group.subscriptions.contains_key(topic));
         groups.map(|(name, _)| name.to_string()).collect()
     }
 
@@ -456,7 +432,7 @@ impl<C: Clone> ClientRegistry<C> {
     fn leave(&mut self, group: &str, connection_id: u64) -> bool {
         let was_there =
             self.change_member(group, connection_id, |group| group.leave(connection_id)).unwrap_or(false);
-        if let Some(members) = self.consumers.get_mut(group).filter(|group| group.own.is_empty()) {
+        if let Some(members) = self.consumers.get_mut(group).filter(|group| group.members.is_empty()) {
             self.filter_bytes -= members.filter_bytes();
             self.bytes -= members.bytes;
             let (settings, bytes) = (members.settings, members.bytes);

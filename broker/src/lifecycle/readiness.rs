@@ -45,7 +45,7 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>) {
             Readiness::CutOff
         });
         if parts.health.sheds_clients() && parts.config.get().has_group_address() {
-            parts.health.reset_clients();
+            parts.health.reset_clients(|connection| parts.clients.read().consumer_id(connection).is_some());
         }
         if passes {
             let period = if parts.health.is_watched() { WATCHED_PERIOD } else { IDLE_PERIOD };

@@ -91,8 +91,13 @@ impl Handler for Router {
     }
 
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
-        if let Some(health) = self.health.get().filter(|_| requests.iter().any(is_of_application)) {
-            health.add_client(connection);
+        if let Some(health) = self.health.get() {
+            if requests.iter().any(is_of_application) {
+                health.add_client(connection);
+            }
+            if requests.iter().any(|request| RequestCode::HeartBeat != request.code) {
+                health.note_use(connection);
+            }
         }
         match self.serving.get() {
             Some(handler) => handler.handle(connection, requests),

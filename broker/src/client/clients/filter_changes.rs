@@ -111,7 +111,7 @@ impl Clients {
             let carried = if let FilterOf::Request(wanted) = filter { Some(wanted) } else { None };
             return Some(MixedRead::skipping_nothing(carried));
         }
-        let group = registry.filters_of(group)?;
+        let group = registry.consumer_group(group)?;
         if group.settings.message_model == MessageModel::Broadcasting {
             return None;
         }
@@ -142,7 +142,7 @@ impl Clients {
     /// The group's present filter, if that of this subscription has no member left.
     pub(crate) fn successor_of_filter(&self, group: &str, data: &SubscriptionData) -> Option<Arc<Wanted>> {
         let registry = self.read();
-        let filters = registry.filters_of(group).and_then(|group| group.filters.get(&data.topic));
+        let filters = registry.consumer_group(group).and_then(|group| group.filters.get(&data.topic));
         if filters.is_some_and(|filters| filters.is_live(&text_of(data))) {
             return None;
         }

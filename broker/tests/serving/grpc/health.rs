@@ -7,7 +7,7 @@ use daemon::Shutdown;
 use grpc::messages::{Code, HeartbeatRequest, HeartbeatResponse};
 use protocol::header::PullMessageRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::cluster::{PROXY, proxy};
 use super::support::{CLIENT, Caller, World, address, bodies, followers, message, pass};
@@ -123,6 +123,10 @@ async fn a_cut_off_replica_disconnects_its_clients_only_behind_a_balancer() {
         producer.send("T", 0, "before the cut", "").await;
         let of_producer = producer.connection().await;
         spare_consumer.consume("spare", "G", "T", "*").await;
+        members(&spare_consumer, "G").await;
+        let idle_producer = connect();
+        idle_producer.heartbeat(&crate::support::producer("idle", "P")).await;
+        let of_idle_producer = idle_producer.connection().await;
         let of_spare_consumer = spare_consumer.connection().await;
         let of_tool = tool.connection().await;
         let client = world.client(cut, "c").await;
@@ -132,75 +136,44 @@ async fn a_cut_off_replica_disconnects_its_clients_only_behind_a_balancer() {
         assert_eq!(status(&world, cut, 8081, "/readyz").await, 503);
         pass(3).await;
         assert!(of_producer.is_closed() && !is_connected(&client).await);
-        assert!(of_spare_consumer.is_closed() && !of_tool.is_closed());
+        assert!(of_spare_consumer.is_closed() && of_idle_producer.is_closed() && !of_tool.is_closed());
         followers(cut).into_iter().for_each(|other| world.network.mend(address(cut), address(other)));
         until_status(&world, cut, "/readyz", 200).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_that_returns_to_a_leader_without_a_majority_reads_before_its_next_heartbeat() {
+async fn a_leader_without_a_majority_knows_its_consumers_by_the_connections_of_their_heartbeats() {
     let world = World::new();
     let (leader, _replicas) = world.group(&[BALANCER]).await;
     let connect = || Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
-    let pass_with_checks = async |seconds| {
-        for _ in 0..seconds {
-            status(&world, leader, 10911, "/readyz").await;
-            pass(1).await;
-        }
-    };
-    let (consumer, departing) = (connect(), connect());
-    consumer.send("T", 0, "committed", "").await;
-    consumer.consume("stays", "G", "T", "*").await;
-    departing.consume("departs", "G", "T", "*").await;
-    pass_with_checks(1).await;
-    departing.connection().await.reset();
-    pass_with_checks(1).await;
-    assert_eq!(members(&consumer, "G").await.1, ["stays"], "a ready replica keeps no closed connection");
-
-    followers(leader).into_iter().for_each(|other| world.kill(other));
+    let [through_balancer, direct, of_dying] = [connect(), connect(), connect()];
+    // A route has no group address while a replica stops.
+    direct.send("T", 0, "committed", "").await;
+    for (client, id) in [(&through_balancer, "lives"), (&direct, "lives"), (&of_dying, "dies")] {
+        client.consume(id, "G", "T", "*").await;
+    }
+    pass(30).await;
     // Java's push consumer leaves its subscription out of its pulls.
     let header = PullMessageRequestHeader { sys_flag: 0, subscription: None, ..pull_header("G", "T", 0, 0) };
-    for _ in 0..4 {
-        let connection = consumer.connection().await;
-        pass_with_checks(8).await;
-        assert!(connection.is_closed());
-        assert_eq!(consumer.pull_with(&header).await.bodies(), ["committed"]);
-    }
-    pass_with_checks(25).await;
-    let without_heartbeats = consumer.pull_with(&header);
-    assert!(
-        !matches!(timeout(Duration::from_secs(3), without_heartbeats).await, Ok(pulled) if pulled.code == 0)
-    );
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_disconnected_consumer_is_no_member_and_nobody_skips_the_messages_of_its_filter() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[BALANCER, ("filterChangeWaitSeconds", "600")]).await;
-    let connect = || Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
-    let (old, new) = (connect(), connect());
-    for tag in ["paid", "refunded", "paid"] {
-        old.send("T", 0, tag, &format!("TAGS\u{1}{tag}\u{2}")).await;
-    }
-    old.consume("old", "G", "T", "paid").await;
-    new.consume("new", "G", "T", "paid || refunded").await;
-    status(&world, leader, 10911, "/readyz").await;
+    through_balancer.pull_with(&header).await;
     followers(leader).into_iter().for_each(|other| world.network.cut(address(leader), address(other)));
-    let of_new = new.connection().await;
-    pass(8).await;
-    assert!(of_new.is_closed());
+    for _ in 0..3 {
+        let connection = through_balancer.connection().await;
+        status(&world, leader, 10911, "/readyz").await;
+        pass(8).await;
+        assert!(connection.is_closed());
+        assert_eq!(through_balancer.pull_with(&header).await.bodies(), ["committed"]);
+    }
+    of_dying.connection().await.reset();
+
     followers(leader).into_iter().for_each(|other| world.network.mend(address(leader), address(other)));
     until_status(&world, leader, "/readyz", 200).await;
     let transfer =
         RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", &format!("n{leader}"));
     assert_eq!(world.remoting(world.leader(&followers(leader)).await, transfer).await.unwrap().code, 0);
     world.leader(&[leader]).await;
-    old.consume("old", "G", "T", "paid").await;
-    assert_eq!(members(&old, "G").await.1, ["old"]);
-    let header = PullMessageRequestHeader { sys_flag: 0, subscription: None, ..pull_header("G", "T", 0, 0) };
-    let pulled = old.pull_with(&header).await;
-    assert_eq!((pulled.bodies(), pulled.next), (vec!["paid"], 1));
+    assert_eq!(members(&through_balancer, "G").await.1, ["lives"]);
 }
 
 #[tokio::test(start_paused = true)]
