@@ -97,6 +97,11 @@ impl Incidents {
         self.before(&[SEPARATIONS, RESTARTS, STALLS].concat(), followed_until, RECOVERS_WITHIN)
     }
 
+    /// Whether a leader or master began to serve between these two times, with or without a fault.
+    pub(super) fn has_new_leader(&self, from: u64, to: u64) -> bool {
+        self.outages.iter().any(|outage| outage.from <= to && from <= outage.to)
+    }
+
     /// The outages of a classic master, with or without a shutdown.
     pub(super) fn restarts(&self) -> impl Iterator<Item = &Outage> {
         self.outages.iter().filter(|outage| matches!(outage.kind, OutageKind::Crash | OutageKind::Restart))

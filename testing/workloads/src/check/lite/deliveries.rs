@@ -360,7 +360,10 @@ impl<'a> GroupHistory<'a> {
                 // A message stays hidden for less than that when its consumer fails to give it up.
                 let failed = one.messages.iter().filter_map(|held| held.acknowledgement);
                 let failed = failed.filter(|done| self.group.is_push && done.outcome != Outcome::Ok);
+                // A new leader does not know which deliveries were renewed. The preferred one returns without a fault.
+                let since = one.pop.invoked.max(from.saturating_sub(inherited + NOTICED));
                 heartbeats.into_iter().flatten().copied().chain(failed).any(may_renew)
+                    || self.group.is_push && self.incidents.has_new_leader(since, to)
             };
             if !self.incidents.is_calm(from.saturating_sub(inherited), to)
                 || self.incidents.may_pause_groups(from, to)

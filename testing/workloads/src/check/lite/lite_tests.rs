@@ -244,6 +244,19 @@ fn a_lease_blocks_its_lite_topic_until_it_is_over_or_released() {
 }
 
 #[test]
+fn a_new_leader_leaves_a_push_consumer_its_earlier_delivery_for_a_minute() {
+    let is_withheld = |group, transfer_at: u64, at| {
+        let mut story = Story::of(group).pop(1_000, 1, BOTH).set(at - 10, 1, SetAction::Add).pop(at, 1, &[]);
+        let transfer_at = 1_000 * transfer_at;
+        story.incidents =
+            story.incidents.with_outage(OutageKind::Transfer, transfer_at, transfer_at + 10_000);
+        story.has("withheld from a subscriber")
+    };
+    assert!(!is_withheld(PUSH, 3_000, 63_000) && is_withheld(PUSH, 3_000, 65_000));
+    assert!(is_withheld(PUSH, 500, 20_000) && is_withheld(SHARED, 3_000, 20_000));
+}
+
+#[test]
 fn a_message_that_is_passed_unacknowledged_is_a_dead_letter_for_a_reason() {
     const EARLY: &str = "a dead letter with attempts left";
     let once = || Story::of(PUSH).pop(100, 1, BOTH);
