@@ -97,9 +97,9 @@ impl Incidents {
         self.before(&[SEPARATIONS, RESTARTS, STALLS].concat(), followed_until, RECOVERS_WITHIN)
     }
 
-    /// Whether a leader or master began to serve between these two times, with or without a fault.
-    pub(super) fn has_new_leader(&self, from: u64, to: u64) -> bool {
-        self.outages.iter().any(|outage| outage.from <= to && from <= outage.to)
+    /// Whether a broker name had an outage between these two times, with or without a fault.
+    pub(super) fn has_outage(&self, name: u32, from: u64, to: u64) -> bool {
+        self.outages.iter().any(|outage| outage.name == name && outage.from <= to && from <= outage.to)
     }
 
     /// The outages of a classic master, with or without a shutdown.

@@ -48,6 +48,12 @@ impl Delivery<'_> {
         self.messages.iter().any(|held| held.position == position)
     }
 
+    /// Whether its consumer had not yet released it at this time, and one of its messages may be unacknowledged.
+    fn is_open(&self, at: u64) -> bool {
+        let is_done = |done: &Operation| done.outcome == Outcome::Ok && returned(done) < at;
+        at <= self.released && !self.messages.iter().all(|held| held.acknowledgement.is_some_and(is_done))
+    }
+
     fn hides(&self) -> impl Iterator<Item = &Operation> {
         self.messages.iter().filter_map(|held| held.hide)
     }
@@ -360,10 +366,12 @@ impl<'a> GroupHistory<'a> {
                 // A message stays hidden for less than that when its consumer fails to give it up.
                 let failed = one.messages.iter().filter_map(|held| held.acknowledgement);
                 let failed = failed.filter(|done| self.group.is_push && done.outcome != Outcome::Ok);
-                // A new leader does not know which deliveries were renewed. The preferred one returns without a fault.
-                let since = one.pop.invoked.max(from.saturating_sub(inherited + NOTICED));
                 heartbeats.into_iter().flatten().copied().chain(failed).any(may_renew)
-                    || self.group.is_push && self.incidents.has_new_leader(since, to)
+            };
+            // A new leader does not know which open deliveries were renewed. The preferred one returns without a fault.
+            let is_inherited = |one: &Delivery<'_>| {
+                let since = one.pop.invoked.max(from.saturating_sub(inherited + NOTICED));
+                self.group.is_push && one.is_open(from) && self.incidents.has_outage(0, since, to)
             };
             if !self.incidents.is_calm(from.saturating_sub(inherited), to)
                 || self.incidents.may_pause_groups(from, to)
@@ -376,8 +384,9 @@ impl<'a> GroupHistory<'a> {
                 let Some((&position, last)) = stored.find(|(_, one)| one.known + NOTICED < from) else {
                     continue;
                 };
-                let is_held =
-                    |one: &Delivery<'_>| may_block(one.pop) || one.hides().any(may_block) || is_leased(one);
+                let is_held = |one: &Delivery<'_>| {
+                    may_block(one.pop) || one.hides().any(may_block) || is_leased(one) || is_inherited(one)
+                };
                 let waits = !self.is_answered(position, to)
                     && !self.may_be_dead(queue, position, last, to)
                     && !self.messages.may_expire_by(queue, last, to)

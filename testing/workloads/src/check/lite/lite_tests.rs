@@ -245,15 +245,17 @@ fn a_lease_blocks_its_lite_topic_until_it_is_over_or_released() {
 
 #[test]
 fn a_new_leader_leaves_a_push_consumer_its_earlier_delivery_for_a_minute() {
-    let is_withheld = |group, transfer_at: u64, at| {
-        let mut story = Story::of(group).pop(1_000, 1, BOTH).set(at - 10, 1, SetAction::Add).pop(at, 1, &[]);
+    let held = |group| Story::of(group).pop(1_000, 1, BOTH);
+    let is_withheld = |story: Story, transfer_at: u64, at| {
+        let mut story = story.set(at - 10, 1, SetAction::Add).pop(at, 1, &[]);
         let transfer_at = 1_000 * transfer_at;
         story.incidents =
             story.incidents.with_outage(OutageKind::Transfer, transfer_at, transfer_at + 10_000);
         story.has("withheld from a subscriber")
     };
-    assert!(!is_withheld(PUSH, 3_000, 63_000) && is_withheld(PUSH, 3_000, 65_000));
-    assert!(is_withheld(PUSH, 500, 20_000) && is_withheld(SHARED, 3_000, 20_000));
+    assert!(!is_withheld(held(PUSH), 3_000, 63_000) && is_withheld(held(PUSH), 3_000, 65_000));
+    assert!(is_withheld(held(PUSH), 500, 20_000) && is_withheld(held(SHARED), 3_000, 20_000));
+    assert!(is_withheld(held(PUSH).ack(1_100, 10).ack(1_200, 20).send(4_000, 30), 3_000, 20_000));
 }
 
 #[test]
