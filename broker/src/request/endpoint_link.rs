@@ -69,7 +69,8 @@ pub(crate) async fn greet(
     credentials: Option<&Credentials>,
     within: Duration,
 ) -> Result<Greeting, RemotingError> {
-    let hello = || connection.call(RemotingCommand::request(RequestCode::Ready).with_ext(HELLO, "1"), within);
+    let hello =
+        || link::ask(connection, RemotingCommand::request(RequestCode::Ready).with_ext(HELLO, "1"), within);
     let mut response = hello().await?;
     if response.ext_fields.contains(UNTRUSTED)
         && let Some(credentials) = credentials

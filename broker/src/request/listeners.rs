@@ -14,6 +14,7 @@ use protocol::{RemotingCommand, RequestCode};
 use raft_rules::diagnose;
 use remoting::{Connection, ConnectionLimits, Handler, RemotingError, Server, ServerConfig};
 
+use super::link;
 use super::reply::refusal;
 use super::safe_failure::SafeFailure;
 use crate::config::Config;
@@ -95,6 +96,10 @@ impl Handler for Router {
             Some(handler) => handler.handle(connection, requests),
             None => {
                 for request in requests.drain(..).filter(|request| !request.is_oneway()) {
+                    if link::is_handshake(&request) {
+                        // A broker of 0.8.0 or earlier would keep the connection, and act on the refusal for as long as it lasts.
+                        return connection.close();
+                    }
                     let response = self.not_open(&request).answers(&request);
                     SafeFailure::of(&request).respond(connection, response);
                 }
