@@ -294,12 +294,7 @@ async fn back_up_within_disk<'a>(
             Err(error) if room::is_lacking(&error) => error,
             outcome => return outcome,
         };
-        let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
-        let make_room = |series: &Series<'_>| {
-            let mut writable = all.iter().filter(|(_, lock)| !lock.as_ref().is_err_and(is_taken));
-            writable.find_map(|(source, lock)| series.make_room(source, lock).transpose())
-        };
-        let Some(deleted) = destination.series.as_ref().and_then(make_room).transpose()? else {
+        let Some(deleted) = make_room(destination, all, room::missing_bytes(&error))? else {
             return Err(room::name_holders(error, destination.directory, &destination.earlier(source)?));
         };
         crate::complain(&format!(
@@ -307,6 +302,26 @@ async fn back_up_within_disk<'a>(
             deleted.display()
         ));
     }
+}
+
+/// Deletes one dispensable copy and returns it, unless all of them together would not free the missing bytes.
+fn make_room(
+    destination: &Destination<'_>,
+    all: &[(&Source<'_>, &io::Result<DiskLock>)],
+    missing: u64,
+) -> anyhow::Result<Option<PathBuf>> {
+    let Some(series) = &destination.series else { return Ok(None) };
+    let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
+    let mut copies = Vec::new();
+    for (source, lock) in all.iter().filter(|(_, lock)| !lock.as_ref().is_err_and(is_taken)) {
+        copies.extend(series.dispensable(source)?.into_iter().map(|copy| (copy, &source.name, lock)));
+    }
+    let freed = room::freed_by(copies.iter().map(|(copy, ..)| copy.clone()));
+    let Some((copy, name, lock)) = copies.into_iter().next().filter(|_| freed >= missing) else {
+        return Ok(None);
+    };
+    series.delete(&copy, name, lock).with_context(|| format!("cannot delete {}", copy.display()))?;
+    Ok(Some(copy))
 }
 
 /// Makes the backup in a new directory.

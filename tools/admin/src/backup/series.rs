@@ -101,27 +101,19 @@ impl<'a> Series<'a> {
         Ok(surplus)
     }
 
-    /// Deletes one of the copies that failed commands have left, and returns it.
-    pub fn make_room(
-        &self,
-        source: &Source<'_>,
-        lock: &io::Result<DiskLock>,
-    ) -> anyhow::Result<Option<PathBuf>> {
+    /// The copies that failed commands have left, and that newer ones replace. The oldest comes first.
+    pub fn dispensable(&self, source: &Source<'_>) -> io::Result<Vec<PathBuf>> {
         let earlier = self.earlier(source)?;
         let copies = earlier.iter().map(|copy| {
             let is_damaged = !copy.ends_with(&source.name);
             let is_of_failed_run = is_damaged || copy.join(UNCOUNTED).exists();
             Earlier { is_damaged, is_of_failed_run, log_end: description::log_end(copy) }
         });
-        let Some(at) = oldest_dispensable(&Vec::from_iter(copies)) else { return Ok(None) };
-        let backup = &earlier[at];
-        self.delete(backup, &source.name, lock)
-            .with_context(|| format!("cannot delete {}", backup.display()))?;
-        Ok(Some(backup.clone()))
+        Ok(dispensable(&Vec::from_iter(copies)).map(|at| earlier[at].clone()).collect())
     }
 
     /// Moves the backup into the unfinished directory first, which the next run empties if this one is killed.
-    fn delete(&self, backup: &Path, name: &str, lock: &io::Result<DiskLock>) -> anyhow::Result<()> {
+    pub fn delete(&self, backup: &Path, name: &str, lock: &io::Result<DiskLock>) -> anyhow::Result<()> {
         let partial = Partial::take(self.directory, name, lock)?;
         fs::rename(backup, partial.path.join(name))?;
         let run = backup.parent().expect("a backup lies in the directory of its run");
@@ -144,10 +136,11 @@ struct Earlier {
     log_end: Option<u64>,
 }
 
-/// The first copy of a failed run whose log ends no later than that of a newer copy. The copies are oldest first. Only a sound backup
+/// Each copy of a failed run whose log ends no later than that of a newer copy. The copies are oldest first. Only a sound backup
 /// stands in for a sound one.
-fn oldest_dispensable(copies: &[Earlier]) -> Option<usize> {
-    copies.iter().enumerate().position(|(at, copy)| {
+fn dispensable(copies: &[Earlier]) -> impl Iterator<Item = usize> {
+    (0..copies.len()).filter(|&at| {
+        let copy = &copies[at];
         let replaces = |newer: &Earlier| {
             (copy.is_damaged || !newer.is_damaged) && copy.log_end.is_some() && newer.log_end >= copy.log_end
         };
@@ -164,9 +157,10 @@ mod tests {
         let good = |end| Earlier { is_damaged: false, is_of_failed_run: false, log_end: Some(end) };
         let failed = |end| Earlier { is_of_failed_run: true, ..good(end) };
         let damaged = |end| Earlier { is_damaged: true, ..failed(end) };
-        assert_eq!(oldest_dispensable(&[good(1), good(2), good(3), failed(4)]), None);
-        assert_eq!(oldest_dispensable(&[good(1), failed(2), failed(3), failed(4)]), Some(1));
-        assert_eq!(oldest_dispensable(&[good(1), failed(2), damaged(3), damaged(4)]), Some(2));
-        assert_eq!(oldest_dispensable(&[failed(9), failed(2)]), None, "the broker has lost messages");
+        let of = |copies: &[Earlier]| Vec::from_iter(dispensable(copies));
+        assert!(of(&[good(1), good(2), good(3), failed(4)]).is_empty());
+        assert_eq!(of(&[good(1), failed(2), failed(3), failed(4)]), [1, 2]);
+        assert_eq!(of(&[good(1), failed(2), damaged(3), damaged(4)]), [2]);
+        assert!(of(&[failed(9), failed(2)]).is_empty(), "the broker has lost messages");
     }
 }
