@@ -57,7 +57,7 @@ excuses! {
     DelayRetried: "A classic broker also repeats a delivery whose outcome is unknown because its disk or its slave has stalled",
     /// A failover, a crash, or a slow disk.
     DeadLetter: "the leader fails or stalls while a consumer forwards it",
-    /// Cut or slow links, pauses, and crashes of followers.
+    /// Cut or slow links, pauses, crashes of followers, and a shutdown of all replicas at once.
     ResponseLost: "the network or a forwarding follower lost the response",
     /// A classic broker's slow disk; a majority that is stopped or without power.
     ClientGaveUp: "a gRPC client stopped waiting for the response while a classic broker's disk was stalled, or while a majority of the Raft group was down",

@@ -55,6 +55,8 @@ fn excuse_of(fault: &Span, incidents: &Incidents, is_first_name: bool) -> Option
         Effect::Crash | Effect::PowerCut | Effect::Cut | Effect::Lag => Some(Excuse::ResponseLost),
         // A leader answers before its client gives up, and says that the outcome is unknown. A classic master waits longer for its disk.
         Effect::SlowDisk => Excuse::ClientGaveUp.when(!mode.is_raft()),
+        // One stopping endpoint gives up a send that a stopping follower still has. That one reads no more, and misses the close.
+        Effect::Stop if mode.is_raft() => Excuse::ResponseLost.when(nemesis == "Stop(All)"),
         // Without a slave a SYNC_MASTER says that the message is only here, and clients over gRPC send again.
         Effect::Stop => Excuse::NoSlave.when(mode == Mode::SyncMaster),
         Effect::Transfer | Effect::FullDisk | Effect::Clock => None,
@@ -194,7 +196,7 @@ mod tests {
         for took_us in [100, 2_500_000, 9_000_000] {
             let twice = |faults: &[(u64, FaultNote)], mode| verdict(took_us, &[3, 4], faults, mode);
             assert_eq!(twice(&[], Mode::Raft), Verdict::Invalid);
-            for merged in ["Kill(Leader)", "PowerCut(All)", "HangingDisk(Leader)", "Transfer"] {
+            for merged in ["Kill(Leader)", "PowerCut(All)", "HangingDisk(Leader)", "Transfer", "Stop(Any)"] {
                 assert_eq!(twice(&fault(merged), Mode::Raft), Verdict::Invalid, "{merged}");
             }
             assert_eq!(twice(&fault("Kill(Leader)"), Mode::SyncMaster), Verdict::Valid);
@@ -204,7 +206,7 @@ mod tests {
             assert_eq!(twice(&fault("Stop(Any)"), Mode::SyncMaster), Verdict::Valid);
             assert_eq!(twice(&fault("Stop(Any)"), Mode::AsyncMaster), Verdict::Invalid);
             assert_eq!(twice(&fault("HangingDisk(Leader)"), Mode::SingleSync), Verdict::Valid);
-            for cut in ["Partition", "Kill(Any)", "Pause(Leader)"] {
+            for cut in ["Partition", "Kill(Any)", "Pause(Leader)", "Stop(All)"] {
                 assert_eq!(twice(&fault(cut), Mode::Raft), Verdict::Valid, "{cut}");
                 let both =
                     [fault("Kill(Leader)"), fault(cut).map(|(at, note)| (at, FaultNote { id: 2, ..note }))];
