@@ -31,6 +31,9 @@ const LEADS_WITHIN: Duration = Duration::from_secs(10);
 /// A replica that was removed or emptied must join again within this time.
 const JOINS_WITHIN: Duration = Duration::from_secs(30);
 
+/// A replica restores an unreadable file within this time. Each of its entries costs several reads that fail.
+const REPAIRS_WITHIN: Duration = Duration::from_secs(90);
+
 /// A volume is mounted within this time: before or after the group has taken its replica in.
 const UNMOUNTED_MS: u64 = 15_000;
 
@@ -256,6 +259,17 @@ fn lose(injector: &Injector, member: Member, dice: &mut Dice) -> Result<Struck> 
     }
     cluster.start_member(member)?;
     let what = format!("n{member}: {} cannot be read", path.display());
+    // Until the replica runs again, the next fault could take the last copy of that file.
+    let deadline = Instant::now() + REPAIRS_WITHIN;
+    while injector.role(member).is_none() && !injector.stopping() {
+        if Instant::now() > deadline {
+            let mut finding = Finding::new("liveness");
+            finding.anomaly("a replica does not restore an unreadable file", || what.clone());
+            injector.add_finding(finding);
+            break;
+        }
+        injector.wait(Duration::from_millis(200));
+    }
     Ok(Struck::installed(vec![member], what, Undo::starting(&[member])))
 }
 
