@@ -222,6 +222,7 @@ impl FaultKind {
                 | Self::PowerCut(_)
                 | Self::Partition(_)
                 | Self::Links(_)
+                | Self::Disk(Damage::Unreadable)
                 | Self::RollingRestart
                 | Self::RollTo(_)
                 | Self::OnlyMajority { .. }
