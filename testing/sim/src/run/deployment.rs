@@ -212,7 +212,8 @@ impl Program {
                     let keys = wanted.filter_map(|message| Some(message.property("UNIQ_KEY")?.to_owned()));
                     self.seen.lock().pulled.extend(keys);
                     let mut state = self.state.lock();
-                    state.offset = state.offset.max(next);
+                    let is_moved = ResponseCode::PullOffsetMoved == pulled.code;
+                    state.offset = if is_moved { next } else { state.offset.max(next) };
                     state.served.insert((PULLERS, filter));
                 }
                 None => broker = self.broker(),
@@ -313,8 +314,11 @@ impl Program {
 
 /// Where a consumer continues after this response; `None` if the pull has failed.
 fn next_offset(response: &RemotingCommand) -> Option<i64> {
-    use ResponseCode::{PullNotFound, PullRetryImmediately, Success};
-    let is_served = matches!(response.response_code(), Some(Success | PullNotFound | PullRetryImmediately));
+    use ResponseCode::{PullNotFound, PullOffsetMoved, PullRetryImmediately, Success};
+    let is_served = matches!(
+        response.response_code(),
+        Some(Success | PullNotFound | PullRetryImmediately | PullOffsetMoved)
+    );
     response.ext_fields.get("nextBeginOffset").filter(|_| is_served)?.parse().ok()
 }
 
