@@ -179,6 +179,24 @@ fn a_damaged_head_that_a_start_meets_is_read_by_the_next_one_and_nothing_is_cut(
 }
 
 #[test]
+fn a_size_that_is_damaged_before_its_checkpoint_is_saved_leads_no_start_between_two_entries() {
+    for damaged in 0..40 {
+        let disk = MemDisk::new();
+        let log = open(&disk).unwrap();
+        append(&log, 1, 0..40).unwrap();
+        let (place, begins) = (place_of(&log, damaged), log.header(damaged).unwrap().unwrap().position);
+        disk.damage(Path::new(&place.0), place.1 + 3);
+        log.close().unwrap();
+        drop(log);
+        let found = open(&disk).and_then(|log| log.check_again(0, log.end())).unwrap_err();
+        assert!(
+            matches!(found, LogError::Damaged { position, .. } if position == begins),
+            "{damaged}: {found}"
+        );
+    }
+}
+
+#[test]
 fn a_log_described_to_its_end_goes_on_behind_it_and_one_without_checkpoints_is_read_as_a_whole() {
     let disk = MemDisk::new();
     let log = open(&disk).unwrap();

@@ -246,7 +246,7 @@ struct Outline {
 
 impl Log {
     /// Saves checkpoints for what became durable since the last time, and removes those of deleted segments. Reads only a few
-    /// entry headers.
+    /// entry headers, and the last entry of each.
     pub(crate) fn save_checkpoints(&self) -> Result<(), LogError> {
         let segments = self.segments();
         let mut kept = self.checkpoints.kept.lock();
@@ -378,7 +378,7 @@ impl Log {
 }
 
 impl Outline {
-    /// The checkpoint; `None` when no durable entry begins in the segment.
+    /// The checkpoint; `None` when no durable entry begins in the segment, or its last one is damaged.
     fn describe(self, segments: &Segments) -> Result<Option<RecoveryCheckpoint>, LogError> {
         let Self { segment, limit, points, memberships, start, mut before } = self;
         let mut headers = Headers { segments, position: start, limit };
@@ -394,6 +394,10 @@ impl Outline {
             points.last().map_or(headers.position, |(_, position)| headers.position.max(*position));
         while let Some(header) = headers.next()? {
             last = header;
+        }
+        // A damaged size ends the walk. A start would continue where no entry begins, and no member could repair that position.
+        if EntryHeader::check(&segments.salvage(last.position, last.total as usize)?).is_err() {
+            return Ok(None);
         }
         let behind = points.into_iter().filter(|(index, _)| *index > first.id.index);
         Ok(Some(RecoveryCheckpoint {
