@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use super::Incidents;
 use super::finding::Finding;
-use super::spans::spans;
-use crate::history::{Call, FaultNote, Operation, Outcome};
+use crate::history::{Call, Operation, Outcome, QUEUES_PER_NAME};
 
 /// A message without a living holder is visible after this time at the latest.
 const LEASE: Duration = Duration::from_secs(60);
@@ -17,6 +17,9 @@ const LEASE_US: u64 = LEASE.as_secs() * 1_000_000;
 /// A message whose response was lost is visible after this time.
 pub const FIRST_LEASE: Duration = Duration::from_secs(37);
 const FIRST_LEASE_US: u64 = FIRST_LEASE.as_secs() * 1_000_000;
+
+/// A living holder keeps its message for so long after a leader change, also one that no fault has caused (`docs/guarantees.md`).
+const KEPT_AFTER_CHANGE_US: u64 = 35_000_000;
 
 /// A waiting consumer gets a visible message within this time.
 const DELIVERY_US: u64 = 3_000_000;
@@ -31,9 +34,9 @@ pub const CALM_NEEDED: Duration = Duration::from_micros(AFTERMATH_US + LEASE_US 
 type Hidden = (u32, Option<u64>);
 
 /// Judges a run in which a push consumer waits for messages at all times.
-pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_ordered: bool) -> Finding {
+pub fn check(operations: &[Operation], incidents: &Incidents, is_ordered: bool) -> Finding {
     let mut finding = Finding::new("leases");
-    let calm = calm_periods(faults);
+    let calm = calm_periods(incidents);
     let mut sent: HashMap<u64, u64> = HashMap::new();
     let (mut disconnects, mut terminations) = (Vec::new(), Vec::new());
     for operation in operations {
@@ -80,6 +83,12 @@ pub fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_ordered: 
                 if let Some((_, before)) = last.insert((queue, offset), (value, operation))
                     && at + DELIVERY_US < end_of(before)
                     && calm.iter().any(|calm| calm.contains(&before.invoked) && calm.contains(&at))
+                    && !(at >= before.invoked + KEPT_AFTER_CHANGE_US
+                        && incidents.has_outage(
+                            queue / QUEUES_PER_NAME,
+                            before.invoked,
+                            at - KEPT_AFTER_CHANGE_US,
+                        ))
                 {
                     finding.anomaly("taken from a living holder", || {
                         format!("value {value} in queue {queue}, held from {} us, at {at} us", before.invoked)
@@ -117,8 +126,8 @@ fn end_of(operation: &Operation) -> u64 {
 }
 
 /// The times without a fault or its aftermath.
-fn calm_periods(faults: &[(u64, FaultNote)]) -> Vec<Range<u64>> {
-    let mut faults = spans(faults);
+fn calm_periods(incidents: &Incidents) -> Vec<Range<u64>> {
+    let mut faults = incidents.spans.clone();
     faults.sort_by_key(|fault| fault.from);
     let (mut periods, mut since) = (Vec::new(), 0);
     for fault in faults {
@@ -132,10 +141,16 @@ fn calm_periods(faults: &[(u64, FaultNote)]) -> Vec<Range<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::FaultPhase;
+    use crate::check::OutageKind;
+    use crate::history::{FaultNote, FaultPhase};
+    use crate::view::Mode;
 
     const HIDDEN: &str = "hidden without a living holder";
     const SECOND: u64 = 1_000_000;
+
+    fn check(operations: &[Operation], faults: &[(u64, FaultNote)], is_ordered: bool) -> Finding {
+        super::check(operations, &Incidents::new(Mode::Raft, faults, Vec::new()), is_ordered)
+    }
 
     fn operation(call: Call, seconds: Range<u64>) -> Operation {
         let (invoked, returned) = (seconds.start * SECOND, Some(seconds.end * SECOND));
@@ -218,5 +233,19 @@ mod tests {
             check(&[send(1), hold(1, 1..80), hold(1, 61..61)], faults, false).of("taken from a living holder")
         };
         assert_eq!((taken(&[]), taken(&fault(10..11))), (1, 0));
+    }
+
+    #[test]
+    fn a_leader_change_without_a_fault_leaves_a_living_holder_its_message_for_35_s() {
+        let taken = |second| {
+            let change = Incidents::none(Mode::Raft).with_outage(
+                OutageKind::Transfer,
+                second * SECOND,
+                second * SECOND,
+            );
+            super::check(&[send(1), hold(1, 10..80), hold(1, 61..61)], &change, false)
+                .of("taken from a living holder")
+        };
+        assert_eq!([9, 10, 26, 27].map(taken), [1, 0, 0, 1]);
     }
 }

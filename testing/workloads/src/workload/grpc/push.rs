@@ -50,7 +50,7 @@ impl Workload for PushWorkload {
     }
 
     fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        let mut findings = vec![leases::check(run.operations, run.faults, self.is_ordered)];
+        let mut findings = vec![leases::check(run.operations, &run.incidents, self.is_ordered)];
         let check = if self.is_ordered { fifo::check } else { receive::check };
         findings.extend(check(&run, HELD_ALONE));
         findings
