@@ -65,9 +65,13 @@ fn needed_disk(cluster: &Cluster, leader: u8) -> Option<u8> {
     let full = broker.full_follower()? as u8;
     let third = REPLICAS.into_iter().find(|number| ![leader, full].contains(number))?;
     let disk = |number| ReplicaDisk::of(cluster, Group::FIRST, number);
-    let is_third_away =
-        cluster.machine(third).broker().is_none_or(|third| third.store.applied() < broker.store.applied())
-            || broker.raft_log()?.status().borrow().peers.iter().any(|peer| peer.is_alive == Some(false));
+    let status = broker.raft_log()?.status().borrow().clone();
+    // A replica whose syncs hang applies what the others have committed, and confirms none of it.
+    let is_third_stalled =
+        status.peers.iter().any(|peer| peer.node == u64::from(third) && peer.matched < status.last);
+    let is_third_away = is_third_stalled
+        || cluster.machine(third).broker().is_none_or(|third| third.store.applied() < broker.store.applied())
+        || status.peers.iter().any(|peer| peer.is_alive == Some(false));
     let is_leader_below_limit = disk(leader)?.needed_before() == 0;
     (is_third_away && is_leader_below_limit && disk(full)?.space.available < SEGMENT_BYTES).then_some(full)
 }
