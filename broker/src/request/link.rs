@@ -64,7 +64,7 @@ pub(super) async fn ask(
     within: Duration,
 ) -> Result<RemotingCommand, RemotingError> {
     let response = connection.call(request, within).await?;
-    // The code would not do: a release before 0.8.0 also refuses READY with it while it serves.
+    // Only the remark shows this refusal: a release before 0.8.0 that serves can refuse READY with the same code.
     if response.remark.as_deref() == Some(&BrokerError::Opening.to_string()) {
         return Err(RemotingError::Closed { peer: connection.peer() });
     }
