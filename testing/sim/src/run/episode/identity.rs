@@ -56,7 +56,11 @@ impl Stage<'_> {
         self.take_down(&ALL).await;
         let record = dice.pick(&stored).expect("there are messages");
         self.flip_in_log(survivor, record.physical + dice.below(damage::BODY_BYTES));
-        self.begin_new_group(survivor).await?;
+        match self.begin_new_group(survivor).await {
+            // A replica that was added under another address than its own file has counts as a copy, whose whole log is read first.
+            Err(refusal) if refusal.contains("the log is corrupt") => return Ok(()),
+            begun => begun?,
+        };
         self.on(&[survivor], Machine::start);
         let (is_read_early, is_killed) = (dice.chance(50), dice.chance(50));
         let reading = async {
