@@ -68,12 +68,18 @@ impl Injector {
     /// Kills a replica after `meanwhile`, and gives it the tables that it had saved before: a damaged `raftState` has this effect, too.
     pub(super) async fn set_tables_back(&self, targets: &[u8], meanwhile: impl Future<Output = ()>) {
         let (path, mut saved) = (in_store("raftState"), None);
-        self.on(targets, |machine| saved = read_whole(machine.disk(), &path).ok().flatten());
+        // The machine may get another disk meanwhile, whose store these tables do not belong to.
+        self.on(targets, |machine| {
+            saved = read_whole(machine.disk(), &path)
+                .ok()
+                .flatten()
+                .map(|tables| (machine.disk().clone(), tables));
+        });
         meanwhile.await;
         tokio::time::sleep(SAVED).await;
         self.on(targets, |machine| {
             machine.take_down();
-            let written = saved.as_ref().map(|saved| replace_file(machine.disk(), &path, saved));
+            let written = saved.as_ref().map(|(disk, tables)| replace_file(disk, &path, tables));
             tracing::info!(machine = machine.number(), ?written, "the tables were set back");
         });
     }
