@@ -53,12 +53,12 @@ impl Stage<'_> {
         }
         // The replicas save their tables and checkpoints meanwhile.
         sleep(WOULD_LEAD).await;
+        let is_copy = counts_as_copy(self.cluster.lock().machine(survivor)) == Some(true);
         self.take_down(&ALL).await;
         let record = dice.pick(&stored).expect("there are messages");
         self.flip_in_log(survivor, record.physical + dice.below(damage::BODY_BYTES));
         match self.begin_new_group(survivor).await {
-            // A replica that was added under another address than its own file has counts as a copy, whose whole log is read first.
-            Err(refusal) if refusal.contains("the log is corrupt") => return Ok(()),
+            Err(refusal) if is_copy && refusal.contains("the log is corrupt") => return Ok(()),
             begun => begun?,
         };
         self.on(&[survivor], Machine::start);
@@ -239,4 +239,12 @@ impl Stage<'_> {
         }
         all_later(&self.consume(&mut 0).await, "message")
     }
+}
+
+/// Whether this replica was added under an address that its own file lacks. A take-over then reads its whole log first, as in a drill.
+fn counts_as_copy(machine: &Machine) -> Option<bool> {
+    let broker = machine.broker()?;
+    let status = broker.raft_log()?.status().borrow().clone();
+    let own = status.peers.iter().find(|peer| peer.node == u64::from(machine.number()))?;
+    Some(broker.config.get().raft.peer_list().ok()?.iter().all(|peer| peer.address != own.address))
 }
