@@ -251,7 +251,7 @@ impl<'a> Stage<'a> {
             ["start", name] => self.server(name)?.start()?,
             ["stop", name] => self.server(name)?.stop()?,
             ["kill", name] => self.server(name)?.kill()?,
-            ["pause", name] => self.server(name)?.running()?.pause()?,
+            ["pause", name] => self.server(name)?.running()?.pause_and_wait()?,
             ["resume", name] => self.server(name)?.running()?.resume()?,
             ["hand-over", name] => wire::hand_over(self.server(name)?.port)?,
             ["import", step] => return import::obey(self, step),

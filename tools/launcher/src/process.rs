@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::error::{Error, Result};
 
@@ -147,6 +147,15 @@ impl Process {
         self.signal(Signal::STOP)
     }
 
+    /// SIGSTOP, and waits until all of its threads stand still. On a busy machine they serve requests for a while after the signal.
+    pub fn pause_and_wait(&mut self) -> Result<()> {
+        self.pause()?;
+        let Some(child) = &self.child else { return Ok(()) };
+        let stands_still = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let waited = rustix::io::retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(child)), stands_still));
+        waited.map(drop).map_err(|cause| Error::Signal { name: self.name.clone(), cause: cause.into() })
+    }
+
     /// SIGCONT, if it is frozen.
     pub fn resume(&mut self) -> Result<()> {
         if std::mem::take(&mut self.is_paused) { self.signal(Signal::CONT) } else { Ok(()) }
@@ -212,7 +221,9 @@ mod tests {
         let mut process = shell(&directory, "exec sleep 1000");
         let first = process.start().unwrap();
         assert_eq!(process.start().unwrap(), first);
-        process.pause().unwrap();
+        process.pause_and_wait().unwrap();
+        let status = std::fs::read_to_string(format!("/proc/{first}/status")).unwrap();
+        assert!(status.contains("(stopped)"), "{status}");
         assert_eq!(process.state(), State::Paused);
         process.kill().unwrap();
         assert_eq!(process.state(), State::Down);
