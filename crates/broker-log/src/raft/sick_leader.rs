@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use config::FlushDiskType;
+use raft_log::Role;
 use tokio::sync::watch;
 
 use super::disk_full::move_away;
@@ -103,20 +104,17 @@ async fn examine(replica: &RaftReplica, found: &watch::Sender<Option<Ailment>>) 
             replica.state.activity.note();
         }
         replica.log.set_machine_well(finding.is_well);
-        let leadership = replica.state.current();
-        // An incomplete or refused replica that is elected does not serve.
-        let leads = matches!(leadership, Leadership::Leads { .. })
-            || (matches!(finding.ailment, Some(Ailment::IncompleteLog | Ailment::Refused))
-                && replica.log.status().borrow().ready);
+        // An elected replica that does not serve must hand over too: its heartbeats keep the others from voting. A log that is held up
+        // may not know yet that another replica leads.
+        let follows = matches!(replica.state.current(), Leadership::Follows { .. });
+        let leads = !follows && replica.log.status().borrow().role == Role::Leader;
         let ailment = finding.ailment.filter(|_| leads);
         found.send_if_modified(|last| std::mem::replace(last, ailment) != ailment);
         // A hand-over for a full disk is counted where it is made.
         let reason = finding.ailment.or(finding.suspected).filter(|_| leads && replica.log.has_room());
         if let Some(reason) = reason {
             led_with = Some((reason, sample.now));
-        } else if let Some((reason, _)) =
-            led_with.take_if(|_| matches!(leadership, Leadership::Follows { .. }))
-        {
+        } else if let Some((reason, _)) = led_with.take_if(|_| follows) {
             replica.gave_away.count(reason);
             tracing::warn!(reason = reason.word(), "this machine is unhealthy; leadership transferred");
         } else {
