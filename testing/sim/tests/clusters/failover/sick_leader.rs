@@ -9,7 +9,6 @@ use sim::world::{Cluster, address};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use workloads::history::Ended;
-use workloads::view::Probe;
 use workloads::workload::{Extra, Wire};
 
 use super::{next_leader, with_group};
@@ -150,34 +149,29 @@ fn a_leader_whose_syncs_hang_hands_over_to_an_unhealthy_replica_if_it_reaches_no
     });
 }
 
-/// Makes a follower the leader after cutting it off from the other follower, so that its first entry needs both its own disk and that of
-/// the former leader. `meanwhile` runs during the election.
-async fn elect_with_one_follower(cluster: &Cluster, leader: u8, meanwhile: impl FnOnce(u8)) -> u8 {
-    let (elected, cut_off) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    cluster.network().cut(address(elected), address(cut_off));
-    let mut status = cluster.machine(elected).broker().and_then(|broker| broker.raft_log()).unwrap().status();
-    let term = status.borrow().term;
-    let campaigns = async {
-        drop(status.wait_for(|status| status.term > term).await.unwrap());
-        meanwhile(elected);
-    };
-    let probe = Probe::new(Arc::new(cluster.view(&Runtime::simulated(1, 0))));
-    let node = format!("n{elected}");
-    assert!(tokio::join!(probe.transfer_leader(u32::from(leader) - 1, &node), campaigns).0);
-    elected
+/// Elects a follower of an idle group after cutting it off from the other follower. Its first entry then needs both its own disk and
+/// that of the former leader.
+async fn elect_with_one_follower(cluster: &Cluster, leader: u8, elected: u8) {
+    cluster.network().cut(address(elected), address(6 - leader - elected));
+    let log = cluster.machine(leader).broker().and_then(|broker| broker.raft_log()).expect("it runs");
+    log.transfer_leader(elected.into(), SECOND).await.unwrap();
 }
 
 /// It never serves, and its heartbeats keep the follower that it reaches from voting.
 #[test]
 fn an_elected_replica_whose_syncs_hang_hands_over_although_it_cannot_commit_its_first_entry() {
     with_group(async |cluster, leader| {
-        let hang = |elected| cluster.machine(elected).runtime().delay_steps(HANGS);
-        let elected = elect_with_one_follower(cluster, leader, hang).await;
-        let (took, next) = next_leader(cluster, elected).await;
-        assert!(took < 5 * SECOND, "{took:?}");
-        let producer = Producer::start(cluster, next).await;
+        // A leader syncs before it reads the log's first entries for a follower, and the simulation does not delay that sync.
+        Producer::start(cluster, leader).await.task.abort();
         sleep(5 * SECOND).await;
-        assert_eq!((cluster.leader(), reasons(cluster, elected)), (Some(next), vec!["slow_disk"]));
+        let elected = 1 + leader % 3;
+        cluster.machine(elected).runtime().delay_steps(HANGS);
+        elect_with_one_follower(cluster, leader, elected).await;
+        let (took, first_to_serve) = next_leader(cluster, 0).await;
+        assert!(first_to_serve == leader && took < 5 * SECOND, "{first_to_serve} after {took:?}");
+        let producer = Producer::start(cluster, leader).await;
+        sleep(5 * SECOND).await;
+        assert_eq!((cluster.leader(), reasons(cluster, elected)), (Some(leader), vec!["slow_disk"]));
         assert!(producer.longest_silence() < SECOND);
     });
 }
@@ -185,10 +179,12 @@ fn an_elected_replica_whose_syncs_hang_hands_over_although_it_cannot_commit_its_
 #[test]
 fn a_healthy_replica_that_is_elected_keeps_the_lead_while_its_first_entry_waits_for_a_follower() {
     with_group(async |cluster, leader| {
-        let slow_down = |_| cluster.machine(leader).runtime().delay_steps(3 * SECOND);
-        let elected = elect_with_one_follower(cluster, leader, slow_down).await;
-        let (took, next) = next_leader(cluster, leader).await;
-        assert!(took > 2 * SECOND, "{took:?}");
-        assert_eq!((next, reasons(cluster, elected)), (elected, Vec::new()));
+        let elected = 1 + leader % 3;
+        cluster.machine(leader).runtime().delay_steps(SECOND / 5);
+        elect_with_one_follower(cluster, leader, elected).await;
+        let (took, first_to_serve) = next_leader(cluster, 0).await;
+        assert!(first_to_serve == elected && took > SECOND / 10, "{first_to_serve} after {took:?}");
+        sleep(5 * SECOND).await;
+        assert_eq!((cluster.leader(), reasons(cluster, elected)), (Some(elected), Vec::new()));
     });
 }
