@@ -17,6 +17,35 @@ impl Workstation {
         let ended = bash.current_dir(self.0.path()).env("HOME", self.0.path()).output().unwrap();
         (ended.status.success(), String::from_utf8(ended.stdout).unwrap())
     }
+
+    /// The script `start` of a machine whose store has a log or none, and whose peers answer a probe with this status.
+    fn start_script(&self, has_log: bool, status: u16) -> String {
+        fs::create_dir_all(self.path("../broker-a/commitlog")).unwrap();
+        if has_log {
+            fs::write(self.path("../broker-a/commitlog/0"), "").unwrap();
+        }
+        let peer = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = peer.local_addr().unwrap().to_string();
+        thread::spawn(move || {
+            for mut connection in peer.incoming().flatten() {
+                BufReader::new(&connection).lines().map_while(Result::ok).find(String::is_empty);
+                let _ = write!(connection, "HTTP/1.0 {status} \r\n\r\n");
+            }
+        });
+        let script = self.read("mq0/start").replace("/var/lib/trireme", ".");
+        script.replace("mq0:10911 mq1:10911 mq2:10911", &address).replace("timeout 3", "")
+    }
+
+    /// Writes the file `archive`, whose programs only print their release.
+    fn pack_archive(&self) {
+        fs::create_dir_all(self.path("../trireme/lib/trireme")).unwrap();
+        for program in ["mqbroker", "mqnamesrv", "mqadmin"] {
+            let path = self.path(&format!("../trireme/lib/trireme/{program}"));
+            fs::write(&path, "#!/bin/sh\necho mqbroker 0.9.0\n").unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        self.shell("tar -czf archive trireme");
+    }
 }
 
 #[test]
@@ -34,20 +63,7 @@ fn an_empty_replica_starts_only_if_its_raft_group_is_new_or_serves() {
             workstation.finish();
         }
         workstation.init("");
-        fs::create_dir_all(workstation.path("../broker-a/commitlog")).unwrap();
-        if has_log {
-            fs::write(workstation.path("../broker-a/commitlog/0"), "").unwrap();
-        }
-        let peer = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = peer.local_addr().unwrap().to_string();
-        thread::spawn(move || {
-            for mut connection in peer.incoming().flatten() {
-                BufReader::new(&connection).lines().map_while(Result::ok).find(String::is_empty);
-                let _ = write!(connection, "HTTP/1.0 {status} \r\n\r\n");
-            }
-        });
-        let script = workstation.read("mq0/start").replace("/var/lib/trireme", ".");
-        let script = script.replace("mq0:10911 mq1:10911 mq2:10911", &address).replace("timeout 3", "");
+        let script = workstation.start_script(has_log, status);
         let (is_done, said) = workstation.on_machine(functions, &script, &[]);
         assert_eq!((is_done, said.contains("enable --now mqbroker")), (starts, starts), "{said}");
         assert!(
@@ -74,13 +90,7 @@ fn a_raft_group_that_returns_after_its_removal_counts_as_one_that_has_run() {
 #[test]
 fn a_rollback_is_refused_only_after_an_upgrade_was_finalized() {
     let workstation = Workstation::with_cluster(HOSTS);
-    fs::create_dir_all(workstation.path("../trireme/lib/trireme")).unwrap();
-    for program in ["mqbroker", "mqadmin"] {
-        let path = workstation.path(&format!("../trireme/lib/trireme/{program}"));
-        fs::write(&path, "#!/bin/sh\necho mqbroker 0.9.0\n").unwrap();
-        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
-    }
-    workstation.shell("tar -czf archive trireme");
+    workstation.pack_archive();
     for (installed, group_version, is_taken) in
         [("0.10.0", 7, true), ("0.10.0", 8, false), ("0.8.0", 8, true)]
     {
@@ -91,6 +101,23 @@ fn a_rollback_is_refused_only_after_an_upgrade_was_finalized() {
         let (is_done, said) =
             workstation.on_machine(&functions, &workstation.read("mq0/upgrade"), &["archive", "--check"]);
         assert_eq!((is_done, said.contains("finalized")), (is_taken, !is_taken), "{said}");
+    }
+}
+
+/// An upgrade starts the brokers that are down, without the script `start`.
+#[test]
+fn an_upgrade_starts_no_empty_replica_of_a_raft_group_that_has_run_and_is_down() {
+    let functions = "readlink() { echo /opt/trireme/bin/mqbroker; }; systemctl() { :; }; mqbroker() { echo mqbroker 0.8.0; }
+        sleep() { SECONDS=99; }; ./start() { (. ./start.sh); }";
+    for (has_log, status, is_taken) in [(true, 503, true), (false, 200, true), (false, 503, false)] {
+        let workstation = Workstation::with_cluster(HOSTS);
+        workstation.finish();
+        workstation.init("");
+        workstation.pack_archive();
+        fs::write(workstation.path("../start.sh"), workstation.start_script(has_log, status)).unwrap();
+        let upgrade = workstation.read("mq0/upgrade").replace("/etc/default/mqbroker", "/dev/null");
+        let (is_done, said) = workstation.on_machine(functions, &upgrade, &["archive", "--check"]);
+        assert_eq!((is_done, said.contains("broker-a has run before")), (is_taken, !is_taken), "{said}");
     }
 }
 
