@@ -196,6 +196,21 @@ fn a_size_that_is_damaged_before_its_checkpoint_is_saved_leads_no_start_between_
     }
 }
 
+/// Without them, a start would read the log from that entry on, and a single voter would not start at all.
+#[test]
+fn a_body_that_is_damaged_before_its_checkpoint_is_saved_costs_no_checkpoint() {
+    for damaged in 0..40 {
+        let disk = MemDisk::new();
+        let log = open(&disk).unwrap();
+        append(&log, 1, 0..40).unwrap();
+        let (place, header) = (place_of(&log, damaged), log.header(damaged).unwrap().unwrap());
+        disk.damage(Path::new(&place.0), place.1 + u64::from(header.total) - 1);
+        log.close().unwrap();
+        drop(log);
+        assert_eq!(open(&disk).unwrap().last().map(|last| last.index), Some(39), "{damaged}");
+    }
+}
+
 #[test]
 fn a_log_described_to_its_end_goes_on_behind_it_and_one_without_checkpoints_is_read_as_a_whole() {
     let disk = MemDisk::new();

@@ -246,7 +246,7 @@ struct Outline {
 
 impl Log {
     /// Saves checkpoints for what became durable since the last time, and removes those of deleted segments. Reads only a few
-    /// entry headers, and the last entry of each.
+    /// entry headers.
     pub(crate) fn save_checkpoints(&self) -> Result<(), LogError> {
         let segments = self.segments();
         let mut kept = self.checkpoints.kept.lock();
@@ -378,7 +378,7 @@ impl Log {
 }
 
 impl Outline {
-    /// The checkpoint; `None` when no durable entry begins in the segment, or its last one is damaged.
+    /// The checkpoint; `None` when no durable entry begins in the segment, or it is unknown where the last one ends.
     fn describe(self, segments: &Segments) -> Result<Option<RecoveryCheckpoint>, LogError> {
         let Self { segment, limit, points, memberships, start, mut before } = self;
         let mut headers = Headers { segments, position: start, limit };
@@ -395,8 +395,11 @@ impl Outline {
         while let Some(header) = headers.next()? {
             last = header;
         }
-        // A damaged size ends the walk. A start would continue where no entry begins, and no member could repair that position.
-        if EntryHeader::check(&segments.salvage(last.position, last.total as usize)?).is_err() {
+        // A damaged size ends the walk early. A start would continue where no entry begins, and no member could repair that position.
+        let end = Start::behind(&last).position;
+        if skip_filler(segments, end)? < limit
+            && EntryHeader::check(&segments.salvage(last.position, last.total as usize)?).is_err()
+        {
             return Ok(None);
         }
         let behind = points.into_iter().filter(|(index, _)| *index > first.id.index);
@@ -408,7 +411,7 @@ impl Outline {
             last: last.id,
             last_position: last.position,
             last_crc: last.crc,
-            end: last.position + u64::from(last.total),
+            end,
         }))
     }
 }
