@@ -45,9 +45,20 @@ impl RaftReplica {
 
     /// Whether this replica would serve consumers as a leader, which it can do on a full disk.
     pub(super) fn can_serve_reads(&self) -> bool {
-        // Such a leader needs all of its followers for a commit.
-        let hangs = self.syncs_apart().is_zero() && self.log.sync_pace().runs_for >= HANGS_AFTER;
-        self.missing_bytes() == 0 && self.log.could_lead_with_room() && !self.lacks_name() && !hangs
+        self.missing_bytes() == 0 && self.log.could_lead_with_room() && !self.lacks_name() && !self.hangs()
+    }
+
+    /// Whether this replica would need all of its followers for a commit, because its own sync may never end.
+    fn hangs(&self) -> bool {
+        self.syncs_apart().is_zero() && self.log.sync_pace().runs_for >= HANGS_AFTER
+    }
+
+    /// Whether this replica is elected and will not begin to serve, while its heartbeats keep the others from voting. Any other leader
+    /// first begins its term: a transfer would refuse the changes that it makes then.
+    fn is_elected_in_vain(&self, ailment: Option<Ailment>) -> bool {
+        let status = self.log.status().borrow().clone();
+        let is_unfit = status.ready && matches!(ailment, Some(Ailment::IncompleteLog | Ailment::Refused));
+        is_unfit || (status.role == Role::Leader && self.hangs())
     }
 
     fn sample(&self) -> Sample {
@@ -104,17 +115,21 @@ async fn examine(replica: &RaftReplica, found: &watch::Sender<Option<Ailment>>) 
             replica.state.activity.note();
         }
         replica.log.set_machine_well(finding.is_well);
-        // An elected replica that does not serve must hand over too: its heartbeats keep the others from voting. A log that is held up
-        // may not know yet that another replica leads.
-        let follows = matches!(replica.state.current(), Leadership::Follows { .. });
-        let leads = !follows && replica.log.status().borrow().role == Role::Leader;
+        let leadership = replica.state.current();
+        let leads = match leadership {
+            Leadership::Leads { .. } => true,
+            Leadership::Leaderless { .. } => replica.is_elected_in_vain(finding.ailment),
+            Leadership::Follows { .. } | Leadership::Copies => false,
+        };
         let ailment = finding.ailment.filter(|_| leads);
         found.send_if_modified(|last| std::mem::replace(last, ailment) != ailment);
         // A hand-over for a full disk is counted where it is made.
         let reason = finding.ailment.or(finding.suspected).filter(|_| leads && replica.log.has_room());
         if let Some(reason) = reason {
             led_with = Some((reason, sample.now));
-        } else if let Some((reason, _)) = led_with.take_if(|_| follows) {
+        } else if let Some((reason, _)) =
+            led_with.take_if(|_| matches!(leadership, Leadership::Follows { .. }))
+        {
             replica.gave_away.count(reason);
             tracing::warn!(reason = reason.word(), "this machine is unhealthy; leadership transferred");
         } else {

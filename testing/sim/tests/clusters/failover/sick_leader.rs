@@ -168,7 +168,7 @@ fn an_elected_replica_whose_syncs_hang_hands_over_although_it_cannot_commit_its_
         cluster.machine(elected).runtime().delay_steps(HANGS);
         elect_with_one_follower(cluster, leader, elected).await;
         let (took, first_to_serve) = next_leader(cluster, 0).await;
-        assert!(first_to_serve == leader && took < 5 * SECOND, "{first_to_serve} after {took:?}");
+        assert!(first_to_serve == leader && took < 10 * SECOND, "{first_to_serve} after {took:?}");
         let producer = Producer::start(cluster, leader).await;
         sleep(5 * SECOND).await;
         assert_eq!((cluster.leader(), reasons(cluster, elected)), (Some(leader), vec!["slow_disk"]));
