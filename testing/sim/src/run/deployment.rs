@@ -204,6 +204,9 @@ impl Program {
             };
             let request = RemotingCommand::request_with(RequestCode::PullMessage, &header);
             let pulled = client.call(&self.view.broker(broker).to_string(), request, WAIT_MAX).await.ok();
+            // Only a classic broker can lose the end of a queue, and move its consumers back.
+            let is_moved = |pulled: &RemotingCommand| ResponseCode::PullOffsetMoved == pulled.code;
+            let pulled = pulled.filter(|pulled| !(is_moved(pulled) && self.view.mode.is_raft()));
             match pulled.as_ref().and_then(|pulled| Some((pulled, next_offset(pulled)?))) {
                 Some((pulled, next)) => {
                     let wanted = MessageView::iter(&pulled.body).flatten();
@@ -212,8 +215,7 @@ impl Program {
                     let keys = wanted.filter_map(|message| Some(message.property("UNIQ_KEY")?.to_owned()));
                     self.seen.lock().pulled.extend(keys);
                     let mut state = self.state.lock();
-                    let is_moved = ResponseCode::PullOffsetMoved == pulled.code;
-                    state.offset = if is_moved { next } else { state.offset.max(next) };
+                    state.offset = if is_moved(pulled) { next } else { state.offset.max(next) };
                     state.served.insert((PULLERS, filter));
                 }
                 None => broker = self.broker(),

@@ -67,8 +67,8 @@ fn needed_disk(cluster: &Cluster, leader: u8) -> Option<u8> {
     let disk = |number| ReplicaDisk::of(cluster, Group::FIRST, number);
     let status = broker.raft_log()?.status().borrow().clone();
     // A replica whose syncs hang applies what the others have committed, and confirms none of it.
-    let is_third_stalled =
-        status.peers.iter().any(|peer| peer.node == u64::from(third) && peer.matched < status.last);
+    let is_third_stalled = cluster.machine(third).runtime().are_steps_delayed()
+        && status.peers.iter().any(|peer| peer.node == u64::from(third) && peer.matched < status.last);
     let is_third_away = is_third_stalled
         || cluster.machine(third).broker().is_none_or(|third| third.store.applied() < broker.store.applied())
         || status.peers.iter().any(|peer| peer.is_alive == Some(false));
