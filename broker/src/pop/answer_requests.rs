@@ -99,6 +99,8 @@ pub(crate) async fn forward_to_dead_letters<O: DeliveryOwner>(
     let _guard = dead_letters.writer.log.defer_transfer();
     let (header, id) = read(&*owner, &request)?;
     let target = Target { expires: false, ..target(&request, &header, id) };
+    let leadership = dead_letters.writer.log.leadership();
+    let began_in = leadership.borrow().clone();
     let hidden = answered(&owner, target, Answer::After(STORED_WITHIN_MS)).await?;
     let (Answered::Done, Some(group)) = (hidden, owner.find_group(target.group)) else {
         return reported(hidden, id);
@@ -106,7 +108,11 @@ pub(crate) async fn forward_to_dead_letters<O: DeliveryOwner>(
     let (there, name) = (Arc::clone(&owner), target.group.clone());
     let message = HeldMessage { topic: target.topic.clone(), lite_topic: target.lite_topic.into(), id };
     let open = read_in(&dead_letters.workers, 0, move || there.read_open(message.in_group(&name))).await?;
-    let Some((record, attempts)) = open else { return reported(hidden, id) };
+    let Some((record, attempts)) = open else {
+        // The message is done, unless a change of the leadership has dropped the deliveries meanwhile.
+        let is_done = *leadership.borrow() == began_in;
+        return if is_done { reported(hidden, id) } else { Err(LogError::NotLeader { leader: None }.into()) };
+    };
     if let Some(record) = record {
         store_dead_letter(dead_letters, &group, &record, attempts).await?;
     }

@@ -137,6 +137,33 @@ fn a_leadership_transfer_repeats_no_message_with_a_delay_level() {
     });
 }
 
+/// A leader forgets its deliveries when it loses the leadership, and must not take them for acknowledged.
+#[test]
+fn a_forward_to_the_dead_letters_that_a_change_of_leaders_interrupts_succeeds_only_with_a_dead_letter() {
+    with_group(async |cluster, wire, leader| {
+        assert!(matches!(wire.send(member(leader), 0, 1, 100, Extra::default()).await, Ended::Ok(_)));
+        let popped = wire.pop(member(leader), "T", "G", 60 * SECOND).await.unwrap();
+        sleep(3 * SECOND).await;
+        // The read of the message waits for the disk.
+        cluster.machine(leader).runtime().delay_steps(SECOND / 2);
+        let next = leader % 3 + 1;
+        let transfer = async {
+            sleep(SECOND / 10).await;
+            let log = cluster.machine(leader).broker().and_then(|broker| broker.raft_log()).unwrap();
+            log.transfer_leader(next.into(), SECOND).await.unwrap();
+        };
+        let (mut ended, ()) = tokio::join!(wire.give_up(member(leader), "T", "G", &popped[0]), transfer);
+        if !matches!(ended, Ended::Ok(_)) {
+            ended = wire.give_up(member(next), "T", "G", &popped[0]).await;
+        }
+        let dead_letters = || cluster.machine(next).broker().unwrap().store.max_offset("%DLQ%G", 0);
+        assert!(matches!(ended, Ended::Ok(_)) && dead_letters() == 1, "{ended:?}");
+        // A consumer repeats the request if the response is lost.
+        assert!(matches!(wire.give_up(member(next), "T", "G", &popped[0]).await, Ended::Ok(_)));
+        assert_eq!(dead_letters(), 1);
+    });
+}
+
 /// Deletes the first segment of a stopped replica as the store of the first release did: without the Raft log.
 fn delete_first_segment(machine: &Machine) {
     let disk = Arc::new(machine.disk().clone());

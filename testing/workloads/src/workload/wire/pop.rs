@@ -81,6 +81,11 @@ impl Wire {
     pub async fn acknowledge(&self, member: Member, topic: &str, group: &str, message: &Popped) -> Ended {
         self.done(member, about(RequestCode::AckMessage, topic, group, message)).await
     }
+
+    /// Gives a message up, so that it becomes a dead letter.
+    pub async fn give_up(&self, member: Member, topic: &str, group: &str, message: &Popped) -> Ended {
+        self.done(member, about(RequestCode::ForwardToDeadLetters, topic, group, message)).await
+    }
 }
 
 /// A request about a popped message.
