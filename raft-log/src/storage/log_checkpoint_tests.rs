@@ -180,20 +180,24 @@ fn a_damaged_head_that_a_start_meets_is_read_by_the_next_one_and_nothing_is_cut(
 
 #[test]
 fn a_size_that_is_damaged_before_its_checkpoint_is_saved_leads_no_start_between_two_entries() {
+    let mut lacks_filler = false;
     for damaged in 0..40 {
         let disk = MemDisk::new();
         let log = open(&disk).unwrap();
         append(&log, 1, 0..40).unwrap();
         let (place, begins) = (place_of(&log, damaged), log.header(damaged).unwrap().unwrap().position);
+        let ends_segment = damaged < 39 && place_of(&log, damaged + 1).1 == 0;
         disk.damage(Path::new(&place.0), place.1 + 3);
         log.close().unwrap();
         drop(log);
-        let found = open(&disk).and_then(|log| log.check_again(0, log.end())).unwrap_err();
-        assert!(
-            matches!(found, LogError::Damaged { position, .. } if position == begins),
-            "{damaged}: {found}"
-        );
+        match open(&disk).and_then(|log| log.check_again(0, log.end())).unwrap_err() {
+            LogError::Damaged { position, .. } if position == begins => {}
+            // The repair writes a filler there, for which even a single voter needs no copy.
+            LogError::Damaged { position, .. } if ends_segment && position > begins => lacks_filler = true,
+            other => panic!("{damaged}: {other}"),
+        }
     }
+    assert!(lacks_filler, "the last entry of a segment has never got a checkpoint");
 }
 
 /// Without them, a start would read the log from that entry on, and a single voter would not start at all.

@@ -378,7 +378,7 @@ impl Log {
 }
 
 impl Outline {
-    /// The checkpoint; `None` when no durable entry begins in the segment, or it is unknown where the last one ends.
+    /// The checkpoint; `None` when no durable entry begins in the segment, or damage hides the last one.
     fn describe(self, segments: &Segments) -> Result<Option<RecoveryCheckpoint>, LogError> {
         let Self { segment, limit, points, memberships, start, mut before } = self;
         let mut headers = Headers { segments, position: start, limit };
@@ -395,11 +395,13 @@ impl Outline {
         while let Some(header) = headers.next()? {
             last = header;
         }
-        // A damaged size ends the walk early. A start would continue where no entry begins, and no member could repair that position.
+        // A damaged size can hide the entries after it. A start would then continue where no entry begins, and no member could repair
+        // that position.
         let end = Start::behind(&last).position;
-        if skip_filler(segments, end)? < limit
-            && EntryHeader::check(&segments.salvage(last.position, last.total as usize)?).is_err()
-        {
+        let is_last = skip_filler(segments, end)? >= limit
+            || (limit == segment + segments.segment_bytes()
+                && header_at(segments, limit)?.is_some_and(|next| next.id.index == last.id.index + 1));
+        if !is_last && EntryHeader::check(&segments.salvage(last.position, last.total as usize)?).is_err() {
             return Ok(None);
         }
         let behind = points.into_iter().filter(|(index, _)| *index > first.id.index);
