@@ -251,7 +251,7 @@ fn same_logs(row: &Row, stage: &mut Stage<'_>, (master, slave): (&str, &str), na
     check
 }
 
-/// The recipe of docs/deploy/takeover-by-a-slave.md: a slave of ours joins a master under load, catches up, takes its place under its name
+/// The recipe of docs/migration.md: a slave of ours joins a master under load, catches up, takes its place under its name
 /// and port, and at last its store becomes the first replica of a group.
 fn migrate(
     run: &Run,

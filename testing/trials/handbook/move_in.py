@@ -10,7 +10,6 @@ from .manual import Step, follow, on
 
 ACCESS = "operate/client-access.md"
 MOVE_IN = "deploy/move-in.md"
-MIGRATION = "migration.md"
 
 STARTS = f"""
 {rocketmq.written(rocketmq.TRIALS / "handbook/Starts.java")}
@@ -141,8 +140,8 @@ def step_by_step() -> list[Step]:
     """RocketMQ runs on mq3. try-return takes the same steps with all kinds of messages."""
     package, write, apply = follow(INSTALL, "Install the package", "Write the files", "Start the servers")
     options = " --cluster-name Shop --broker-names broker-b --allow-plain-clients"
-    (move,) = follow(MIGRATION, "Move step by step")
-    (edit,) = follow(MIGRATION, "With a generated cluster")
+    (move,) = follow(MOVE_IN, "Add them, and drain RocketMQ")
+    (edit,) = follow(MOVE_IN, "Start the new brokers")
     back = re.sub("broker-[ab]", lambda name: "broker-b" if name[0] == "broker-a" else "broker-a", move.commands)
     undo = "sed -i 's/;mq3:9876$//; /^tls.enable=false/d' cluster/mq?/etc/trireme/broker-*.conf\n"
     return [

@@ -67,7 +67,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let out = given.need("out");
     ensure!(
         !given.has("n"),
-        "-n cannot be used, because a generated cluster has name servers of its own: docs/migration.md says how a generated \
+        "-n cannot be used, because a generated cluster has name servers of its own: docs/deploy/move-in.md says how a generated \
          cluster joins a running one"
     );
     for key in COMMAND.options.iter().filter(|option| option.takes_value).map(Opt::key) {

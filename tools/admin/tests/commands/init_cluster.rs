@@ -232,7 +232,7 @@ fn a_wrong_option_is_named_and_nothing_is_written() {
         ("a,b,c --virtual-ip=", "is empty"),
         ("a,b,10.0.0.9 --virtual-ip 10.0.0.9", "of its own"),
         ("a,b,c --virtual-ip 10.0.0.9 --load-balancer lb", "not both"),
-        ("a,b,c -n rocketmq:9876", "docs/migration.md"),
+        ("a,b,c -n rocketmq:9876", "docs/deploy/move-in.md"),
         ("a,b,c --groups 4", "--groups"),
         ("a,b,c --broker-names x,x", "another broker name"),
         ("a,b,c --broker-names x/y", "no name"),

@@ -324,7 +324,7 @@ fn older_messages(exam: &mut Exam<'_>, broker: &Broker, master: &Process, slave:
             format!("lacks the first {} of its master's log: those messages have no copy", size(missing));
         exam.add(Warning, "replica-incomplete", subject(broker, slave.title()), summary).advice(
             "this ends when they expire. To have them now, give the slave an empty store with a copy of the master's completed \
-             commit log files (docs/deploy/takeover-by-a-slave.md, \"Start a slave\").",
+             commit log files (docs/deploy/master-slave.md, \"Copy the older log files\").",
         );
     }
 }
