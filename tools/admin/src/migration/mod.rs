@@ -101,13 +101,20 @@ fn print_broker(call: &mut Call<'_>, facts: &Facts) -> anyhow::Result<()> {
         let shown = Shown::default().value("brokerId", &process.id).text("address", &process.address);
         processes.push(shown.text("version", version));
     }
-    let steps = mode.steps(facts);
+    let (steps, import_steps) = (mode.steps(facts), mode.import_steps(facts));
     for (number, step) in (1..).zip(&steps) {
         text += &format!("  step {number}: {step}\n");
     }
+    if !import_steps.is_empty() {
+        text += "  or import it, if you need old messages, have long timers or Go remoting consumers, or cannot pause \
+                 ordered producers:\n";
+    }
+    for (number, step) in (1..).zip(&import_steps) {
+        text += &format!("    step {number}: {step}\n");
+    }
     let shown = Shown::default().text("brokerName", &broker.broker_name).text("cluster", &broker.cluster);
     let shown = shown.text("mode", mode.name()).list("processes", processes).value("steps", &steps);
-    Ok(call.out.show(&text, shown)?)
+    Ok(call.out.show(&text, shown.value("importSteps", &import_steps))?)
 }
 
 fn print(call: &mut Call<'_>, broker: &str, findings: &[Finding]) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! The mode of a RocketMQ broker, and the steps that move it, as docs/migration.md has them. Pure.
+//! The mode of a RocketMQ broker, and the steps that move it, as docs/deploy/move-in.md and docs/migration.md have them. Pure.
 
 use super::facts::{Facts, Process};
 use super::finding::{Finding, Level};
@@ -63,12 +63,10 @@ impl Mode {
         }
     }
 
-    /// No slave or follower may outlive its master: it would give POP and gRPC consumers acknowledged messages again every 5 s.
+    /// The way that the manual recommends, because no send fails. A Trireme slave shows that its promotion was chosen instead.
     pub(super) fn steps(self, facts: &Facts) -> Vec<String> {
         let master = facts.master().map_or("the master", |master| &master.address);
-        let follow = format!("beside {master}, run: mqbroker import -c broker.conf --follow");
-        let finish = "run: mqbroker import -c broker.conf";
-        let join = "on each other replica, run it with --join and the position that it printed".to_owned();
+        let name = &facts.broker.broker_name;
         match self {
             Self::Classic if facts.successors().next().is_some() => vec![
                 "correct what this command finds about the Trireme slave".to_owned(),
@@ -79,6 +77,29 @@ impl Mode {
                     facts.key("brokerRole")
                 ),
             ],
+            Self::Classic | Self::RocksDb | Self::DLedger | Self::Controller => vec![
+                "start a Raft group under a new broker name, with this cluster's name, name servers and administrator \
+                 (docs/deploy/move-in.md)"
+                    .to_owned(),
+                "stop the producers of ordered messages, and let their consumers finish".to_owned(),
+                "run: mqadmin addBroker -b NEW_NAME".to_owned(),
+                format!("run: mqadmin drainBroker -b {name}"),
+                format!("after Done, stop {name}, its slaves first, and start those producers again"),
+            ],
+            Self::Trireme | Self::Unknown => Vec::new(),
+        }
+    }
+
+    /// The other way, which brings the messages along.
+    ///
+    /// No slave or follower may outlive its master: it would give POP and gRPC consumers acknowledged messages again every 5 s.
+    pub(super) fn import_steps(self, facts: &Facts) -> Vec<String> {
+        let master = facts.master().map_or("the master", |master| &master.address);
+        let follow = format!("beside {master}, run: mqbroker import -c broker.conf --follow");
+        let finish = "run: mqbroker import -c broker.conf";
+        let join = "on each other replica, run it with --join and the position that it printed".to_owned();
+        match self {
+            Self::Classic if facts.successors().next().is_some() => Vec::new(),
             Self::Classic => vec![
                 "copy each broker's file to trireme.conf. For a Raft group of three machines, add enableDLegerCommitLog, \
                  dLegerGroup, dLegerPeers and dLegerSelfId (docs/migration.md)"
@@ -171,7 +192,10 @@ mod tests {
             ("enableControllerMode=true", Mode::Controller, "replace enableControllerMode"),
         ] {
             assert_eq!(Mode::of(&facts(keys)), mode);
-            assert!(mode.steps(&facts(keys)).join("\n").contains(step), "{keys}");
+            assert!(mode.import_steps(&facts(keys)).join("\n").contains(step), "{keys}");
+            let recommended = mode.steps(&facts(keys)).join("\n");
+            assert!(recommended.contains("mqadmin drainBroker"), "{recommended}");
+            assert!(!recommended.contains("mqbroker import"), "{recommended}");
         }
         assert_eq!(Mode::of(&Facts::default()), Mode::Unknown);
     }
