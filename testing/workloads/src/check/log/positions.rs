@@ -101,7 +101,7 @@ fn truths(history: &LogHistory, rules: LogRules, finding: &mut Finding) -> BTree
 
 /// Holds the offsets that drains lack against the gaps that a group leaves.
 fn group_gaps(history: &LogHistory, truths: &BTreeMap<u32, Truth>, finding: &mut Finding) {
-    /// Source: docs/adr/0040.
+    /// Source: docs/adr/0069.
     const GAP_MIN: usize = 1_024;
     for Drain { source, queue, first, values } in &history.drains {
         let mut from = *first;
