@@ -1,4 +1,4 @@
-//! The users that a broker's files name. A broker creates the missing ones whenever it begins to lead (docs/adr/0089).
+//! The users that a broker's files name. A broker creates the missing ones whenever it begins to lead (docs/adr/0082).
 //!
 //! Always true: once `key_of` has found no key for a user, this process creates that user only after a file has changed again.
 

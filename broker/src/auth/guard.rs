@@ -1,7 +1,7 @@
 //! The guard: checks whether the sender may make a request, before it is served.
 //!
 //! Always true: the permission for each request code is in one table (`auth::permission`). A request that another broker of the
-//! group forwards was checked there, or carries its client's signature (docs/adr/0090). Its user is checked again here. Every
+//! group forwards was checked there, or carries its client's signature (docs/adr/0082). Its user is checked again here. Every
 //! refusal is logged. A replica that is catching up admits no message by its own users and policies (docs/adr/0082).
 
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! What a client has signed, and how a follower that checks no users passes that on to a leader that does (docs/adr/0090).
+//! What a client has signed, and how a follower that checks no users passes that on to a leader that does (docs/adr/0082).
 //!
 //! Always true: a request with [`FIELD`] is admitted only by its client's signature. The field can add a check, and never removes one.
 
