@@ -200,18 +200,24 @@ pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
     Ok(faults)
 }
 
-/// Every import between the modules of one folder that points to the right. A module that the order lacks comes first.
+/// Every import between the modules of one folder that points to the right. A module that the order lacks has the place of its folder,
+/// or else comes first.
 fn faults_in_folder(root: &Path, (folder, order): (&str, &str)) -> anyhow::Result<Vec<String>> {
     let (sources, mut faults) = (root.join(folder), Vec::new());
     let from_root = format!("crate::{}::", folder.rsplit('/').next().unwrap_or(folder));
     let level = |module: &str| order.split_whitespace().position(|known| known == module);
     for path in bound_files(&sources)? {
         let file = path.strip_prefix(&sources)?.to_string_lossy();
-        let own = level(file.split(['/', '.']).next().unwrap_or_default());
-        let prefix = "super::".repeat(file.split('/').filter(|part| *part != "mod.rs").count().max(1));
+        let own = file
+            .split(['/', '.'])
+            .filter(|part| *part != "mod" || file == "mod.rs")
+            .filter_map(level)
+            .next_back();
         let code = production_code(&std::fs::read_to_string(&path)?);
-        let imports = [paths(&code, &prefix), paths(&code, &from_root)].concat();
-        let above = imports.iter().filter_map(|path| path.first()).filter(|import| level(import) > own);
+        let imports = [paths(&code, "super::"), paths(&code, &from_root)].concat();
+        let modules =
+            imports.iter().filter_map(|path| path.iter().take(2).rfind(|part| level(part).is_some()));
+        let above = modules.filter(|import| level(import) > own);
         faults.extend(above.map(|import| {
             format!("{folder}/{file} imports {import}, which is above it in xtask/src/folders.rs")
         }));

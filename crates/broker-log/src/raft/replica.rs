@@ -16,19 +16,19 @@ use store::{Admission, MessageStore};
 use store_dir::OwnedStore;
 use tokio::sync::Notify;
 
-use super::answered::AnsweredPart;
-use super::apply::Applier;
-use super::group_clock::GroupClock;
-use super::group_history::GroupHistory;
-use super::group_room::GroupRoom;
-use super::in_flight::InFlight;
-use super::leader_state::LeaderState;
-use super::log_start::LogStart;
-use super::machine_health::Ailment;
-use super::name_server_answers::NameServers;
-use super::replica_addresses::ReplicaAddresses;
-use super::room_search::RoomSearch;
-use super::version_table::VersionTable;
+use super::appending::answered::AnsweredPart;
+use super::appending::in_flight::InFlight;
+use super::applying::apply::Applier;
+use super::clock::group_clock::GroupClock;
+use super::identity::name_server_answers::NameServers;
+use super::leading::leader_state::LeaderState;
+use super::leading::machine_health::Ailment;
+use super::leading::room_search::RoomSearch;
+use super::members::replica_addresses::ReplicaAddresses;
+use super::retention::group_room::GroupRoom;
+use super::retention::log_start::LogStart;
+use super::status::group_history::GroupHistory;
+use super::version::version_table::VersionTable;
 use crate::{LogOwner, OnApplied};
 
 /// A replica and its parts.

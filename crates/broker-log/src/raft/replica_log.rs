@@ -12,9 +12,11 @@ use raft_log::{Freshness, Placed, ProposeError, Ticket};
 use remoting::event_loop_tick;
 use runtime::watch;
 
-use super::leader_state::{Inside, TransferGuard};
+use super::appending::stamper;
+use super::leading::leader_state::{Inside, TransferGuard};
 use super::replica::RaftReplica;
-use super::{retention, stamper, watch as role_watch};
+use super::retention;
+use super::watch as role_watch;
 use crate::state::{Change, TableId, encode_changes};
 use crate::{
     Append, BrokerLog, GroupVersion, Leadership, LogError, MissingOffset, OnApplied, OperationError,

@@ -7,13 +7,23 @@ use std::time::Duration;
 use daemon::{Shutdown, Tasks};
 use disk::{Bug, planted};
 
-use super::leader_state::LeaderState;
+use super::appending::read_fence;
+use super::clock::clock_comparison;
+use super::comparison;
+use super::identity::group_identity;
+use super::leading::disk_full;
+use super::leading::leader_state::LeaderState;
+use super::leading::preferred_leader;
+use super::leading::role::{self, Act};
+use super::leading::sick_leader;
+use super::members::answers;
+use super::members::configured_peers;
+use super::members::rejoining;
 use super::replica::RaftReplica;
-use super::role::{self, Act};
-use super::{
-    answers, clock_comparison, comparison, configured_peers, diagnosis, disk_full, group_identity,
-    migrations, preferred_leader, read_fence, rejoining, retention, sick_leader, upgrade,
-};
+use super::retention;
+use super::status::diagnosis;
+use super::version::migrations;
+use super::version::upgrade;
 use crate::state::{Change, Stamp, TableId};
 use crate::{BrokerLog, Leadership, LogError, LogOwner, UnknownCause};
 
@@ -42,7 +52,7 @@ pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
     tasks.until_stopped("raft rejoining", rejoining::keep_taking_back(Arc::clone(replica)));
     tasks.until_stopped("raft version", upgrade::keep_version_served(Arc::clone(replica)));
     tasks.until_stopped("raft migration", migrations::settle_log_start(Arc::clone(replica)));
-    tasks.until_stopped("raft proofs", super::peer_proofs::keep_reviewing(Arc::clone(replica)));
+    tasks.until_stopped("raft proofs", super::members::peer_proofs::keep_reviewing(Arc::clone(replica)));
     tasks.until_stopped("raft identity", group_identity::keep_identified(Arc::clone(replica)));
     tasks.until_stopped("raft retention", retention::run_retention(Arc::clone(replica)));
     tasks.until_stopped("raft followers' room", retention::watch_followers(Arc::clone(replica)));

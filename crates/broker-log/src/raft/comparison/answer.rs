@@ -8,7 +8,7 @@ use raft_log::{Answering, AskError, RaftLog};
 use runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::apply::Applier;
+use crate::raft::applying::apply::Applier;
 use crate::raft::integrity::standing::{Known, Standing};
 use crate::raft::integrity::verdict::Answer;
 use crate::state::encode;

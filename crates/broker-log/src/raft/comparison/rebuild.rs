@@ -7,8 +7,8 @@ use raft_log::Role;
 use store::StoreError;
 
 use super::answer::ask_state;
-use crate::raft::disk_full::move_away;
 use crate::raft::integrity::standing::Standing;
+use crate::raft::leading::disk_full::move_away;
 use crate::raft::replica::RaftReplica;
 
 /// The pause after an attempt that found no replica with a state to give, or no other leader.

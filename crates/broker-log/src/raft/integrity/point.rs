@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use store::MessageStore;
 
 use super::verdict::Report;
-use crate::raft::snapshot::FrozenEnds;
+use crate::raft::applying::snapshot::FrozenEnds;
 use crate::state::{CopiedTables, Digest, FrozenDigest, StateError};
 
 /// The state after one entry. It is captured at once, and hashed on another thread.

@@ -11,9 +11,9 @@ use super::decision::Reports;
 use super::deletion::{delete, recall_start};
 use super::eviction::Eviction;
 use super::reporting::{Expired, collect};
-use crate::raft::log_start::LogStart;
-use crate::raft::questions::Question;
+use crate::raft::members::questions::Question;
 use crate::raft::replica::RaftReplica;
+use crate::raft::retention::log_start::LogStart;
 use crate::{BrokerLog, LogError, OperationError, ReplicaError, change};
 
 /// How long the leader waits for the log to record its decision, before its report carries it.

@@ -7,7 +7,7 @@ use disk::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use store::HeldBack;
 
-use crate::raft::group_room::EvictionPermit;
+use crate::raft::retention::group_room::EvictionPermit;
 
 /// What one member says about its log and its disk. The limits for a deletion are starts of segments.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

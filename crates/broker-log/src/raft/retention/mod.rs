@@ -9,6 +9,8 @@ mod check;
 mod decision;
 mod deletion;
 mod eviction;
+pub(super) mod group_room;
+pub(super) mod log_start;
 mod position_file;
 mod reporting;
 

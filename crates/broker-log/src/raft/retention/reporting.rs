@@ -8,9 +8,9 @@ use store::{Admission, DiskLevel};
 
 use super::decision::{Report, Reports};
 use crate::OperationError;
-use crate::raft::group_room::EvictionPermit;
-use crate::raft::questions::Question;
+use crate::raft::members::questions::Question;
 use crate::raft::replica::RaftReplica;
+use crate::raft::retention::group_room::EvictionPermit;
 
 /// How long a member may take for its report.
 const REPORTED_WITHIN: Duration = Duration::from_secs(1);

@@ -1,0 +1,72 @@
+//! Up to where the leader had certainly answered its clients when it was lost.
+//!
+//! A leader answers a message when it is committed, and tells its followers that it is. So a follower knows of the oldest committed
+//! messages that they are answered, and of the newest that they may not be.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// A living leader answers a message within this time after its followers know that it is committed.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(250);
+/// A follower notices within this time that its leader is lost.
+const LOSS_NOTICED_WITHIN: Duration = Duration::from_secs(1);
+/// The time between two marks.
+const MARKS_APART: Duration = Duration::from_millis(10);
+
+/// The progress of the log under a leader.
+#[derive(Debug)]
+pub(in crate::raft) struct AnsweredPart {
+    /// When everything below these positions was committed: the last one, those of `ANSWERED_WITHIN` before it, and one more.
+    marks: VecDeque<(Instant, u64)>,
+    /// When a leader was last known.
+    led: Instant,
+}
+
+impl AnsweredPart {
+    /// At a start, `position` is how far the log is applied.
+    pub(in crate::raft) fn new(position: u64, now: Instant) -> Self {
+        Self { marks: VecDeque::from([(now, position)]), led: now }
+    }
+
+    /// Notes up to where the log is committed, while there is a leader.
+    pub(in crate::raft) fn note(&mut self, committed: u64, now: Instant) {
+        self.led = now;
+        let Some((since, last)) = self.marks.back().copied() else { return };
+        if committed <= last || now < since + MARKS_APART {
+            return;
+        }
+        self.marks.push_back((now, committed));
+        while self.marks.get(1).is_some_and(|(since, _)| *since + ANSWERED_WITHIN <= now) {
+            self.marks.pop_front();
+        }
+    }
+
+    /// Messages behind this position may have no answer.
+    pub(in crate::raft) fn end(&self) -> u64 {
+        let ends = (self.marks.front(), self.marks.back());
+        let (Some((_, first)), Some((since, last))) = ends else { return 0 };
+        if self.marks.len() > 1 && *since + LOSS_NOTICED_WITHIN < self.led { *last } else { *first }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_commits_of_a_lost_leader_may_be_unacknowledged() {
+        let begin = Instant::now();
+        let at = |ms| begin + Duration::from_millis(ms);
+        let mut answered = AnsweredPart::new(7, begin);
+        assert_eq!(answered.end(), 7, "a group that starts again after a crash");
+        for step in 1..=100 {
+            answered.note(1_000 * step, at(20 * step));
+        }
+        // The last mark is of 2,000 ms.
+        assert_eq!(answered.end(), 87_000);
+        answered.note(100_000, at(2_900));
+        assert_eq!(answered.end(), 87_000, "the leader may have been lost at once");
+        answered.note(100_000, at(3_100));
+        assert_eq!(answered.end(), 100_000, "it went on for a while without messages");
+    }
+}

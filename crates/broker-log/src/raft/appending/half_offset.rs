@@ -1,0 +1,44 @@
+//! The queue offset of its half message, which the commit of a transaction carries as a property (docs/adr/0038).
+//!
+//! A replica needs the offset if it lacks the half message's segment. Only the append decides whether the commit lies in another
+//! segment, so every commit is proposed with the property. Consumers would see it, so the leader removes it where it is needless.
+
+use std::ops::Range;
+
+use bytes::BytesMut;
+use protocol::message::MessageView;
+use protocol::properties::{NAME_VALUE_SEPARATOR, PROPERTY_SEPARATOR, TRANSACTION_PREPARED_QUEUE_OFFSET};
+
+/// Removes the property from the first record, if that commits a half message at one of these positions.
+pub(in crate::raft) fn remove_if_within(records: &mut BytesMut, positions: &Range<u64>) {
+    let Ok(message) = MessageView::parse(&records[..]) else { return };
+    if !message.committed_half().is_some_and(|half| positions.contains(&half)) {
+        return;
+    }
+    let Some(property) = find(message.properties) else { return };
+    let record_bytes = message.bytes.len();
+    let properties_bytes = message.checksum_bytes + message.property_bytes.len();
+    // A record begins with its size, and ends with its properties, which follow their own size.
+    let size_at = record_bytes - properties_bytes - 2;
+    let at = record_bytes - message.property_bytes.len();
+    records[..4].copy_from_slice(&((record_bytes - property.len()) as u32).to_be_bytes());
+    records[size_at..size_at + 2]
+        .copy_from_slice(&((properties_bytes - property.len()) as u16).to_be_bytes());
+    records.copy_within(at + property.end.., at + property.start);
+    let left = records.len() - property.len();
+    records.truncate(left);
+}
+
+/// The bytes of the last such property. An earlier one came with the half message.
+fn find(properties: &str) -> Option<Range<usize>> {
+    let mut end = properties.len();
+    for property in properties.split_inclusive(PROPERTY_SEPARATOR).rev() {
+        let start = end - property.len();
+        let rest = property.strip_prefix(TRANSACTION_PREPARED_QUEUE_OFFSET);
+        if rest.is_some_and(|rest| rest.starts_with(NAME_VALUE_SEPARATOR)) {
+            return Some(start..end);
+        }
+        end = start;
+    }
+    None
+}

@@ -1,0 +1,175 @@
+//! Completes messages while the leader appends them: queue offset, physical offset, store time.
+//!
+//! Always true: one thread assigns offsets, in the order of the log, from tables in which everything before the leader's own term
+//! is applied. So no assigned offset ever has to be taken back.
+
+use std::any::Any;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+use disk::{Bug, planted};
+use protocol::message;
+use raft_log::{Batch, Placed, Proposal, ProposeError, Stamper, Ticket};
+use smallvec::SmallVec;
+use store::{Admission, ConsumeQueue, MessageStore, PutResult, PutStatus, QueueOffsetAssigner, StoreError};
+
+use super::half_offset;
+use super::in_flight::InFlight;
+use crate::raft::clock::group_clock::GroupClock;
+use crate::{Append, LogError};
+
+/// A put of messages for one queue.
+pub(in crate::raft) struct PutTicket {
+    queue: Arc<ConsumeQueue>,
+    /// Whether the messages come from a producer. They then commit no transaction.
+    is_send: bool,
+    queue_offset: u64,
+    physical_offsets: SmallVec<[u64; 1]>,
+    in_flight: Arc<InFlight>,
+    number: u64,
+    /// Counts the outcome, with the bytes and the time.
+    store: Arc<MessageStore>,
+    bytes: usize,
+    began: Instant,
+}
+
+/// The proposal for these messages. `None` when the bytes are no records; the put is then answered already.
+pub(in crate::raft) fn proposal(
+    append: Append,
+    in_flight: &Arc<InFlight>,
+    store: &Arc<MessageStore>,
+    now: Instant,
+) -> Option<Proposal> {
+    let count = match records(&append.records) {
+        Ok(count) => count,
+        Err(error) => {
+            append.done.appended(Err(error.into()));
+            return None;
+        }
+    };
+    let ticket = PutTicket {
+        queue: append.queue,
+        is_send: matches!(append.admission, Admission::Send),
+        queue_offset: 0,
+        physical_offsets: SmallVec::new(),
+        in_flight: Arc::clone(in_flight),
+        number: in_flight.begin(append.done, now),
+        store: Arc::clone(store),
+        bytes: append.records.len(),
+        began: now,
+    };
+    Some(Proposal { records: append.records, count, ticket: Box::new(ticket) })
+}
+
+/// The number of records that lie back to back in these bytes.
+fn records(bytes: &[u8]) -> Result<u32, StoreError> {
+    let (mut at, mut count) = (0, 0);
+    while at < bytes.len() {
+        let size = record_bytes(&bytes[at..]).ok_or(StoreError::NotRecords { at, bytes: bytes.len() })?;
+        at += size;
+        count += 1;
+    }
+    Ok(count)
+}
+
+/// The size of the first record, if these bytes contain all of it.
+fn record_bytes(bytes: &[u8]) -> Option<usize> {
+    match message::record_head(bytes) {
+        message::RecordHead::Message { len } if (1..=bytes.len()).contains(&(len as usize)) => {
+            Some(len as usize)
+        }
+        _ => None,
+    }
+}
+
+impl Ticket for PutTicket {
+    fn as_any(&mut self) -> &mut dyn Any {
+        self
+    }
+
+    fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {
+        let Self { queue, queue_offset, physical_offsets, in_flight, number, store, bytes, began, .. } =
+            *self;
+        match outcome {
+            Ok(_) => store.count_put(physical_offsets.len(), bytes, began),
+            Err(_) => store.count_refused(),
+        }
+        let outcome = outcome.map_err(LogError::from).map(|placed| PutResult {
+            status: PutStatus::Ok,
+            physical_offsets,
+            queue_offset,
+            store_timestamp: i64::try_from(placed.timestamp).unwrap_or(i64::MAX),
+        });
+        if let Err(LogError::Unknown(_)) = outcome {
+            tracing::debug!(topic = %queue.topic(), "leadership lost; the outcome of a send is unknown");
+        }
+        in_flight.end(number, outcome);
+    }
+}
+
+/// Assigns offsets from the store's tables.
+pub(in crate::raft) struct QueueStamper {
+    store: Arc<MessageStore>,
+    offsets: QueueOffsetAssigner,
+    clock: Arc<GroupClock>,
+    /// Whether entries of another leader, or our own blank one, were appended since the last stamp.
+    is_stale: bool,
+}
+
+impl QueueStamper {
+    pub(in crate::raft) fn new(store: &Arc<MessageStore>, clock: Arc<GroupClock>) -> Self {
+        Self { store: Arc::clone(store), offsets: store.queue_offsets(), clock, is_stale: true }
+    }
+
+    /// `earlier` is the part of the segment before the proposal's entry.
+    fn stamp_one(&self, earlier: &Range<u64>, position: u64, timestamp: i64, proposal: &mut Proposal) {
+        let Some(ticket) = proposal.ticket.as_any().downcast_mut::<PutTicket>() else { return };
+        if !ticket.is_send {
+            half_offset::remove_if_within(&mut proposal.records, earlier);
+            ticket.bytes = proposal.records.len();
+        }
+        let first = self.offsets.assign(&ticket.queue, u64::from(proposal.count));
+        ticket.queue_offset = first;
+        let mut at = 0;
+        for number in 0..u64::from(proposal.count) {
+            let record = &mut proposal.records[at..];
+            let size = record_bytes(record).expect("the records were counted when they were proposed");
+            let physical_offset = position + at as u64;
+            message::patch_record(&mut record[..size], first + number, physical_offset, timestamp);
+            self.store.finish_record(&mut record[..size], physical_offset);
+            ticket.physical_offsets.push(physical_offset);
+            at += size;
+        }
+    }
+}
+
+impl Stamper for QueueStamper {
+    fn stamp(&mut self, _term: u64, position: u64, timestamp: u64, batch: &mut Batch) {
+        // Proposals are accepted only once the blank entry of our term is applied, and with it everything before. Only then do the
+        // queues end where the log says; when the blank entry was appended, they did not yet.
+        if std::mem::take(&mut self.is_stale) && !planted(Bug::QueueOffsetReused) {
+            self.store.forget_assigned_offsets();
+        }
+        let timestamp = i64::try_from(timestamp).unwrap_or(i64::MAX);
+        let segment_start = position - position % self.store.segment_bytes();
+        // Empty for the first entry of a segment, which therefore keeps its size.
+        let earlier = segment_start..position - message::ENTRY_HEADER_BYTES as u64;
+        let mut at = position;
+        for proposal in &mut batch.proposals {
+            self.stamp_one(&earlier, at, timestamp, proposal);
+            at += proposal.records.len() as u64;
+        }
+    }
+
+    fn doubt_ms(&self) -> u64 {
+        self.clock.doubt_ms()
+    }
+
+    fn reset(&mut self) {
+        self.is_stale = true;
+        if planted(Bug::QueueOffsetReused) {
+            self.store.forget_assigned_offsets();
+        }
+    }
+}

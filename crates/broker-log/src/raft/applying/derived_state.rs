@@ -1,0 +1,129 @@
+//! Brings tables and consume queues to one position of the log: at startup, and when a snapshot replaces them.
+//!
+//! The saved tables are the commit point (docs/adr/0038). Queues that are behind them catch up from the log. Queues that are ahead of
+//! them, or whose files are lost, are rebuilt. Always true: a replica applies its next entry to exactly the state that every other
+//! replica had before that entry.
+
+use disk::{Bug, Rare, Segments, planted, reached};
+use raft_log::{RecoveredLog, Restore, SinkError};
+use store::{KnownEnds, MessageStore};
+
+use super::snapshot::{self, Ends};
+use super::state_file::{Loaded, SavedState};
+use crate::state::CopiedTables;
+
+/// The position up to which this replica has applied the log, or up to which that is durable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::raft) struct Mark {
+    /// `None` as long as the tables are those of a classic store that no entry has changed.
+    pub(in crate::raft) index: Option<u64>,
+    pub(in crate::raft) position: u64,
+}
+
+impl From<&SavedState> for Mark {
+    fn from(saved: &SavedState) -> Self {
+        Self { index: saved.index, position: saved.position }
+    }
+}
+
+/// Everything that a replica derives from its log.
+pub(in crate::raft) struct DerivedState<'a> {
+    pub(in crate::raft) store: &'a MessageStore,
+    pub(in crate::raft) segments: &'a Segments,
+    pub(in crate::raft) tables: &'a CopiedTables,
+}
+
+impl DerivedState<'_> {
+    /// Recovers the state of a store that was just opened, and returns its position; `None` before the first entry. `log` is absent
+    /// for a log in the first format, whose replay passes over what the queues have already.
+    pub(in crate::raft) fn recover(
+        &self,
+        loaded: Option<&Loaded>,
+        log: Option<&RecoveredLog>,
+    ) -> Result<Option<Mark>, SinkError> {
+        let (store, log_start) = (self.store, self.segments.start());
+        let snapshot = log.and_then(RecoveredLog::snapshot).filter(|_| !planted(Bug::TablesOutliveLog));
+        let classic_end = log.and_then(RecoveredLog::classic_end);
+        // The log does not reach the saved tables while a snapshot replaces it, or when it has lost its end. Without a snapshot only
+        // the saved tables have those of a classic store.
+        let is_replaceable = snapshot.is_some() || classic_end.is_none();
+        let log_end = log.filter(|_| is_replaceable).map_or(u64::MAX, RecoveredLog::end);
+        let in_log = log_start..=log_end.min(self.segments.end());
+        let loaded = loaded
+            .filter(|loaded| in_log.contains(&loaded.last().position) || planted(Bug::TablesOutliveLog));
+        let mark = loaded.map(|loaded| Mark::from(loaded.last()));
+        let position = mark.map(|mark| mark.position).or(classic_end).unwrap_or(log_start);
+        let is_ahead = store.applied() > position && log.is_some() && !planted(Bug::SnapshotAhead);
+        if is_ahead {
+            reached(Rare::QueuesAheadOfTables);
+            let queues = store.applied();
+            tracing::warn!(queues, tables = position, "the queues are ahead of the tables; rebuilding them");
+        }
+        match snapshot.filter(|_| is_ahead || mark.is_none() || store.applied() <= log_start) {
+            Some(snapshot) if mark.is_none() || position < snapshot.next_position => {
+                reached(Rare::StartFromSnapshot);
+                return self.install(&snapshot, log).map(Some);
+            }
+            Some(snapshot) => {
+                self.rebuild_queues(&snapshot, snapshot::queue_ends(snapshot.state)?, log)?;
+            }
+            None if is_ahead => store.reset_queues(log_start, KnownEnds::Kept)?,
+            None => {}
+        }
+        loaded.map_or(Ok(()), |loaded| loaded.restore(self.tables))?;
+        if store.applied() < position {
+            reached(Rare::QueuesBehindTables);
+            let from = store.applied().max(log_start);
+            self.apply_log(from, position, log)?;
+            if classic_end.is_some() || log.is_none() {
+                store.forget_deleted_topics()?;
+            }
+        }
+        if mark.is_some() {
+            // The tables were saved after the log was synced. The store may now write the checkpoint that belongs to them.
+            store.log_flushed(position);
+        }
+        Ok(mark)
+    }
+
+    /// Replaces tables and queues by those of a snapshot, whatever they were. Returns its position.
+    pub(in crate::raft) fn install(
+        &self,
+        snapshot: &Restore<'_>,
+        log: Option<&RecoveredLog>,
+    ) -> Result<Mark, SinkError> {
+        let ends = snapshot::restore_snapshot(self.tables, snapshot.state)?;
+        self.rebuild_queues(snapshot, ends, log)?;
+        Ok(Mark { index: Some(snapshot.last.index), position: snapshot.next_position })
+    }
+
+    /// Rebuilds the queues up to a snapshot, which also knows those whose messages have expired.
+    fn rebuild_queues(
+        &self,
+        snapshot: &Restore<'_>,
+        ends: Ends,
+        log: Option<&RecoveredLog>,
+    ) -> Result<(), SinkError> {
+        self.store.reset_queues(snapshot.first_position, KnownEnds::Forgotten)?;
+        self.apply_log(snapshot.first_position, snapshot.next_position, log)?;
+        self.store.set_queue_ends(&ends.queues)?;
+        Ok(self.store.set_light_ends(ends.light)?)
+    }
+
+    /// At startup, `log` checks each part just before it is applied, so that the disk reads it once.
+    fn apply_log(&self, from: u64, to: u64, log: Option<&RecoveredLog>) -> Result<(), SinkError> {
+        let mut checked = Ok(from);
+        let mut is_sound = |position| {
+            while let (Some(log), &Ok(end)) = (log, &checked)
+                && end <= position
+            {
+                checked = log.check_step(end, to);
+            }
+            checked.is_ok()
+        };
+        let applied =
+            self.store.apply_checked_log(from, to, &|entry| self.tables.deleted_topics(entry), &mut is_sound);
+        checked?;
+        Ok(applied?)
+    }
+}

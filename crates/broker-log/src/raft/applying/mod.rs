@@ -1,0 +1,6 @@
+//! How every replica derives its queues and tables from the log.
+
+pub(super) mod apply;
+pub(super) mod derived_state;
+pub(super) mod snapshot;
+pub(super) mod state_file;

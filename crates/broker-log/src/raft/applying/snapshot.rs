@@ -1,0 +1,155 @@
+//! The part of a snapshot that is not messages: all tables, and the ends of the queues.
+//!
+//! The ends are needed because a queue's messages may all have expired: a replica that restores the snapshot finds none of
+//! them, and would number the queue's next message from 0.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use store::{ConsumeQueue, LightEnds, MessageStore};
+
+use crate::state::{CopiedTables, Digest, FrozenTables, StateError, encode};
+
+/// The version of this format.
+const FORMAT_VERSION: u8 = 1;
+/// That of a snapshot with light queues.
+const FORMAT_WITH_LIGHT: u8 = 2;
+
+/// Topic → queue → the offset of its next message.
+pub type QueueEnds = BTreeMap<String, BTreeMap<u32, i64>>;
+
+/// The ends in a snapshot.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct Ends {
+    pub(in crate::raft) queues: QueueEnds,
+    pub(in crate::raft) light: LightEnds,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Head {
+    queue_ends: QueueEnds,
+}
+
+/// The ends of all queues at one position of the log.
+pub(in crate::raft) struct FrozenEnds(Vec<(Arc<ConsumeQueue>, u64)>, LightEnds);
+
+impl FrozenEnds {
+    pub(in crate::raft) fn of(store: &MessageStore) -> Self {
+        let end = |queue: Arc<ConsumeQueue>| {
+            let end = queue.max_offset();
+            (end > 0).then_some((queue, end))
+        };
+        Self(store.queues().into_iter().filter_map(end).collect(), store.light().frozen())
+    }
+
+    pub(in crate::raft) fn digest(&self) -> Digest {
+        let (hash, size) = self.1.digest();
+        let queues =
+            self.0.iter().map(|(queue, end)| Digest::of_offset(&[queue.topic()], queue.queue_id(), *end));
+        queues.sum::<Digest>() + Digest { hash, size }
+    }
+}
+
+/// A snapshot before its encoding, which may take long.
+pub(in crate::raft) struct Frozen {
+    tables: FrozenTables,
+    ends: FrozenEnds,
+}
+
+impl Frozen {
+    /// Captures the tables and the ends of the queues.
+    pub(in crate::raft) fn new(tables: &CopiedTables, store: &MessageStore) -> Self {
+        Self { tables: tables.freeze(), ends: FrozenEnds::of(store) }
+    }
+
+    pub(in crate::raft) fn encode(self) -> Result<Vec<u8>, StateError> {
+        let mut ends = QueueEnds::new();
+        for (queue, end) in self.ends.0 {
+            if let Ok(end) = i64::try_from(end) {
+                ends.entry(queue.topic().to_string()).or_default().insert(queue.queue_id(), end);
+            }
+        }
+        encode_snapshot(self.tables, Ends { queues: ends, light: self.ends.1 })
+    }
+}
+
+/// Version 1, length of the ends 4, the ends, the tables. With light queues, their length 4 and their ends come before the tables.
+pub(in crate::raft) fn encode_snapshot(tables: FrozenTables, ends: Ends) -> Result<Vec<u8>, StateError> {
+    let Ends { queues, light } = ends;
+    let head = encode(&Head { queue_ends: queues });
+    let mut bytes = vec![if light.is_empty() { FORMAT_VERSION } else { FORMAT_WITH_LIGHT }];
+    bytes.extend_from_slice(&(head.len() as u32).to_be_bytes());
+    bytes.extend_from_slice(&head);
+    if !light.is_empty() {
+        let at = bytes.len();
+        bytes.extend_from_slice(&[0; 4]);
+        light.encode(&mut bytes);
+        let length = (bytes.len() - at - 4) as u32;
+        bytes[at..at + 4].copy_from_slice(&length.to_be_bytes());
+    }
+    drop(light);
+    tables.encode_to(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Replaces the tables by those of a snapshot; returns the ends of the queues.
+pub(in crate::raft) fn restore_snapshot(tables: &CopiedTables, bytes: &[u8]) -> Result<Ends, StateError> {
+    let (ends, encoded) = split(bytes)?;
+    tables.restore(encoded)?;
+    Ok(ends)
+}
+
+/// The ends of the queues in a snapshot.
+pub(in crate::raft) fn queue_ends(bytes: &[u8]) -> Result<Ends, StateError> {
+    Ok(split(bytes)?.0)
+}
+
+/// The ends of the queues, and the encoded tables.
+fn split(bytes: &[u8]) -> Result<(Ends, &[u8]), StateError> {
+    let torn = || StateError::Torn { at: bytes.len() };
+    let (&version, mut rest) = bytes.split_first().ok_or_else(torn)?;
+    if version != FORMAT_VERSION && version != FORMAT_WITH_LIGHT {
+        return Err(StateError::Version { found: version });
+    }
+    let mut part = || {
+        let length = u32::from_be_bytes(*rest.split_off(..4)?.first_chunk()?);
+        rest.split_off(..length as usize)
+    };
+    let Head { queue_ends } = serde_json::from_slice(part().ok_or_else(torn)?)
+        .map_err(|error| StateError::Malformed { table: 0, reason: error.to_string() })?;
+    let light = if version == FORMAT_WITH_LIGHT { part() } else { Some(&[][..]) };
+    Ok((Ends { queues: queue_ends, light: light.and_then(LightEnds::decode).ok_or_else(torn)? }, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::test_table::{TestTable, put};
+    use crate::state::{Table, TableId, Tables};
+
+    fn tables() -> (Arc<TestTable>, CopiedTables) {
+        let topics = Arc::new(TestTable::kept_before_seen(TableId::Topics, ""));
+        let tables = Tables::new(vec![topics.clone() as Arc<dyn Table>]);
+        (topics, CopiedTables::new(Arc::new(tables)))
+    }
+
+    #[test]
+    fn a_replica_that_takes_over_a_snapshot_has_the_tables_and_knows_where_queues_end() {
+        let (_, before) = tables();
+        before.apply(vec![put(TableId::Topics, "T", 1)]).unwrap();
+        let ends = QueueEnds::from([("T".to_owned(), BTreeMap::from([(0, 7)]))]);
+        let bytes =
+            encode_snapshot(before.freeze(), Ends { queues: ends.clone(), ..Ends::default() }).unwrap();
+        let (taken_over, after) = tables();
+        assert_eq!(restore_snapshot(&after, &bytes).unwrap().queues, ends);
+        assert_eq!(taken_over.get("T"), Some(1));
+        assert_eq!(
+            encode_snapshot(after.freeze(), Ends { queues: ends, ..Ends::default() }).unwrap(),
+            bytes,
+            "the same tables give the same bytes"
+        );
+        assert!(restore_snapshot(&after, &bytes[..9]).is_err());
+        assert_eq!(restore_snapshot(&after, &[9; 9]).err(), Some(StateError::Version { found: 9 }));
+    }
+}

@@ -1,0 +1,180 @@
+//! The id and the generation of the group (docs/adr/0071).
+//!
+//! A leader announces them with its address, in a field that earlier releases ignore. Each replica copies them to a file of its own,
+//! because such a release drops the field from its tables.
+//!
+//! Always true: a leader serves only after the log has the identity that it reports to the name servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_log::Status;
+use raft_rules::{Claim, GroupIdentity, Mark, Standbys};
+
+use crate::change;
+use crate::raft::members::questions::Question;
+use crate::raft::replica::{Prepared, RaftReplica};
+
+/// How often the file is compared with the table, and a leader without an id looks for one.
+const PERIOD: Duration = Duration::from_secs(1);
+
+impl RaftReplica {
+    /// The identity of this replica's group.
+    pub fn group_identity(&self) -> GroupIdentity {
+        let (announced, kept) = (self.addresses.identity(), self.log.kept_identity());
+        // A first leader may have drawn an id that never reached the log.
+        let is_void = kept.differs_from(announced) && kept.generation == announced.generation;
+        if is_void { announced } else { announced.or_later(kept) }
+    }
+
+    /// What this replica says to the name servers; `None` before it belongs to a group.
+    pub fn claim(&self) -> Option<Claim> {
+        let status = self.log.status().borrow().clone();
+        // A leader that has lost its majority must not defend the name.
+        let has_lease = self.log.has_lease();
+        self.claim_at(&status)
+            .map(|claim| Claim { committed: claim.committed.filter(|_| has_lease), ..claim })
+    }
+
+    /// The standbys of this replica's group.
+    pub fn standbys(&self) -> Standbys {
+        let peers = self.log.status().borrow().peers.clone();
+        peers.into_iter().filter(|peer| peer.is_standby).map(|peer| (peer.node, peer.address)).collect()
+    }
+
+    /// Whether this replica has applied nothing that a leader has announced, and has no identity of its own.
+    pub(in crate::raft) fn is_blank(&self) -> bool {
+        self.addresses.is_empty() && self.log.kept_identity().id == 0
+    }
+
+    pub(in crate::raft) fn claim_at(&self, status: &Status) -> Option<Claim> {
+        let Prepared { term, began, is_new, epoch_begun, .. } = *self.prepared.lock();
+        let leads = status.ready && term == status.term;
+        let committed = status.committed.filter(|_| leads).map(|index| Mark { term: status.term, index });
+        let identity = self.group_identity();
+        // A new group has recorded a loss before it drew its id.
+        let lacks_epoch = !is_new && epoch_begun != Some(status.term);
+        (identity.id != 0 || !status.peers.is_empty()).then_some(Claim {
+            identity,
+            committed,
+            began,
+            lacks_epoch,
+            is_empty: self.is_empty(),
+        })
+    }
+
+    /// Whether this replica has never stored a message.
+    pub fn is_empty(&self) -> bool {
+        self.store.last_store_time() == 0 && self.store.commit_log_min() == 0
+    }
+
+    /// Returns when this replica has stored a message.
+    pub async fn first_message(&self) {
+        let mut status = self.log.status();
+        while self.is_empty() {
+            if status.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Gives a store that was imported or restored on purpose an identity that replaces a lost group of its name.
+    pub(in crate::raft) fn begin_with_replacement(&self) {
+        if self.log.holds_classic_store() {
+            let seconds = self.runtime.unix_ms().unsigned_abs() / 1000;
+            self.keep_identity(GroupIdentity::default().taken_over(0, seconds, self.runtime.random()));
+        }
+    }
+
+    /// Completes the identity of a leader: the first one draws the id, and one that knows of a loss counts it.
+    pub(in crate::raft) fn prepare_identity(&self, status: &Status) {
+        let term = status.term;
+        if self.prepared.lock().term != term {
+            self.prepare_name();
+        }
+        let mut prepared = self.prepared.lock();
+        prepared.is_new &= !self.state.leads();
+        if self.log.loss().is_some() && std::mem::replace(&mut prepared.loss_term, term) != term {
+            self.keep_identity(self.group_identity().after_loss());
+        }
+        if prepared.term != term {
+            (prepared.term, prepared.began) = (term, status.committed.unwrap_or(0));
+        }
+    }
+
+    /// Prepares a new leader to serve under a name that another group may have had. That group's consumers may still run, with its
+    /// offsets, as they do after a loss.
+    fn prepare_name(&self) {
+        let (predecessor, is_new) = (self.predecessor(), self.has_never_served());
+        self.prepared.lock().is_new = is_new;
+        let is_first_leader = is_new || !self.history.lock().has_had_leader();
+        // A restore or an import knows best what it has lost.
+        if let Some(other) =
+            predecessor.filter(|other| is_first_leader && !other.is_restored_as(self.group_identity()))
+        {
+            tracing::warn!(
+                "the name servers have known this broker name as that of {}, which had committed {}. This is another group, without \
+                 those entries",
+                other.identity,
+                other.committed
+            );
+            if let Err(error) = self.log.accept_loss() {
+                tracing::warn!(%error, "failed to record the loss; a restart would forget it");
+            }
+        }
+        if self.is_blank() {
+            let generation = predecessor.map_or(0, |other| other.identity.generation);
+            self.keep_identity(GroupIdentity::founded(generation, self.runtime.random()));
+        }
+    }
+
+    /// A leader announces itself before it serves. A restored or imported group begins with messages.
+    fn has_never_served(&self) -> bool {
+        let is_unused = self.store.last_store_time() == 0 || self.group_identity().restored_in != 0;
+        self.is_being_restored() || (self.addresses.is_empty() && is_unused)
+    }
+
+    fn keep_identity(&self, identity: GroupIdentity) {
+        if let Err(error) = self.log.keep_identity(identity) {
+            tracing::warn!(%error, "failed to save the identity of the group; the log has it too");
+        }
+    }
+
+    /// The identity for a leader that has no id: the one that a member has kept, or else a new one, once every member would keep it.
+    async fn find_identity(&self) -> Option<GroupIdentity> {
+        let others = self.members(|member| member.node != self.number);
+        let replies =
+            join_all(others.iter().map(|node| self.ask::<GroupIdentity>(*node, Question::Identity, PERIOD)))
+                .await;
+        let (mut identity, mut has_all) = (self.group_identity(), true);
+        for reply in replies {
+            match reply {
+                Some(kept) => identity = identity.or_later(kept),
+                None => has_all = false,
+            }
+        }
+        (identity.id != 0 || has_all).then(|| identity.with_id(self.runtime.random()))
+    }
+}
+
+/// Runs until it is dropped.
+pub(in crate::raft) async fn keep_identified(replica: Arc<RaftReplica>) {
+    loop {
+        replica.runtime.grid().sleep(PERIOD).await;
+        let identity = replica.group_identity();
+        if identity != replica.log.kept_identity() {
+            let keeping = Arc::clone(&replica);
+            replica.runtime.blocking(move || keeping.keep_identity(identity)).await;
+        }
+        let leads = replica.log.status().borrow().ready;
+        if leads
+            && identity.id == 0
+            && !replica.addresses.is_empty()
+            && let Some(identity) = replica.find_identity().await
+            && change(&*replica, &[replica.announcement_of(identity)]).await.is_ok()
+        {
+            tracing::info!("this is {identity}");
+        }
+    }
+}

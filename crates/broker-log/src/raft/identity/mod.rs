@@ -1,0 +1,6 @@
+//! Which group this is, and whether it has its broker name.
+
+pub(super) mod group_identity;
+pub(super) mod loss;
+pub(super) mod name_server_answers;
+pub(super) mod name_servers;

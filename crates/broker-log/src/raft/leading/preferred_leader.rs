@@ -1,0 +1,207 @@
+//! Transfers the leadership to the replica that `preferredLeaderIds` names, once that replica is ready for it.
+//!
+//! As in DLedger a leader checks once a second, keeps the leadership if it is preferred itself, and transfers it only to a replica
+//! that has nearly caught up. Always true: a replica that fell behind a moment ago, whose disk is full or that has no vote does
+//! not receive it. After each attempt this leader waits, longer each time, so that a preferred replica that fails does not take
+//! the leadership and lose it all day.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use config::number_of;
+use raft_log::{Role, Status};
+
+use crate::raft::replica::RaftReplica;
+
+/// How often a leader checks. Source: DLedger, whose leader checks every second.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A target that lacks more entries than this is not near. Under load a healthy replica lacks a few. DLedger allows 1,000.
+const BEHIND_MAX: u64 = 64;
+/// How long a target must have been near.
+const NEAR_FOR: Duration = Duration::from_secs(5);
+/// How long a leader waits after an attempt; twice as long after the next, up to the maximum.
+const REST_MIN: Duration = Duration::from_secs(60);
+const REST_MAX: Duration = Duration::from_secs(3_600);
+/// How long a transfer may take; it usually takes about ten milliseconds.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(1);
+
+/// The replicas that should lead, as the current leader sees them.
+#[derive(Debug)]
+struct Preference {
+    /// Most preferred first.
+    wanted: Vec<u64>,
+    /// The target that is near, and since when.
+    near: Option<(u64, Instant)>,
+    /// The time of the last attempt, and how long to wait after it.
+    tried: Option<(Instant, Duration)>,
+}
+
+impl Preference {
+    fn new(wanted: Vec<u64>) -> Self {
+        Self { wanted, near: None, tried: None }
+    }
+
+    /// The replica that should take over now, if this node leads and is not preferred itself.
+    fn target(&mut self, status: &Status, me: u64, now: Instant) -> Option<u64> {
+        let leads = status.role == Role::Leader && status.ready;
+        let near = if leads && !self.wanted.contains(&me) { self.nearest(status) } else { None };
+        let since = |target| match self.near {
+            Some((known, since)) if known == target => since,
+            _ => now,
+        };
+        self.near = near.map(|target| (target, since(target)));
+        let is_resting = self.tried.is_some_and(|(tried, rest)| now < tried + rest);
+        let (target, since) = self.near?;
+        (now >= since + NEAR_FOR && !is_resting).then_some(target)
+    }
+
+    /// The most preferred of the replicas that are near.
+    fn nearest(&self, status: &Status) -> Option<u64> {
+        let is_near = |wanted: &&u64| {
+            let peer = status.peers.iter().find(|peer| peer.node == **wanted && peer.is_voter);
+            let matched = peer.and_then(|peer| peer.matched);
+            matched.is_some_and(|matched| matched + BEHIND_MAX >= status.last.unwrap_or(0))
+        };
+        self.wanted.iter().find(is_near).copied()
+    }
+
+    /// Notes an attempt. An attempt long after the previous one starts again with the shortest wait.
+    fn note_try(&mut self, now: Instant) {
+        let rest = match self.tried {
+            Some((tried, rest)) if now < tried + 2 * rest => (2 * rest).min(REST_MAX),
+            _ => REST_MIN,
+        };
+        (self.tried, self.near) = (Some((now, rest)), None);
+    }
+}
+
+impl RaftReplica {
+    /// How often this replica began a transfer to a preferred leader.
+    pub fn preferred_transfers(&self) -> u64 {
+        self.preferred_transfers.load(Ordering::Relaxed)
+    }
+}
+
+/// Runs until it is dropped.
+pub(in crate::raft) async fn keep_preferred_leading(replica: Arc<RaftReplica>) {
+    let wanted: Vec<u64> = replica.config.get().raft.preferred().into_iter().filter_map(number_of).collect();
+    if wanted.is_empty() {
+        return;
+    }
+    let mut preference = Preference::new(wanted);
+    loop {
+        replica.runtime.grid().sleep(PERIOD).await;
+        let status = replica.log.status().borrow().clone();
+        let Some(target) = preference.target(&status, replica.number, replica.runtime.now()) else {
+            continue;
+        };
+        // A replica that died while nothing was sent also counts as near, so the target itself must confirm that it can lead.
+        if !replica.log.able_to_lead().await.is_ok_and(|able| able.contains(&target)) {
+            tracing::debug!(target, "the preferred leader cannot lead now");
+            continue;
+        }
+        preference.note_try(replica.runtime.now());
+        replica.preferred_transfers.fetch_add(1, Ordering::Relaxed);
+        match replica.transfer_leadership(Some(target), TRANSFER_WITHIN).await {
+            Ok(()) => tracing::info!(target, "transferred leadership to the preferred replica"),
+            Err(error) => {
+                tracing::warn!(target, %error, "leadership transfer to the preferred replica failed")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_log::PeerStatus;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn status(leads: bool, matched: [Option<u64>; 3]) -> Status {
+        let peer = |(node, matched): (usize, Option<u64>)| PeerStatus {
+            node: node as u64,
+            address: String::new(),
+            is_voter: true,
+            is_standby: false,
+            matched,
+            is_alive: None,
+        };
+        Status {
+            role: if leads { Role::Leader } else { Role::Follower },
+            term: 3,
+            leader: Some(0),
+            ready: leads,
+            may_not_vote: false,
+            outcast: None,
+            committed: Some(1_000),
+            applied: Some(1_000),
+            applied_position: 0,
+            last: Some(1_000),
+            last_position: 0,
+            first_position: 0,
+            peers: matched.into_iter().enumerate().map(peer).collect(),
+        }
+    }
+
+    fn all_near() -> Status {
+        status(true, [Some(1_000), Some(1_000), Some(990)])
+    }
+
+    /// Checks once a second, and returns the second of the first target, and the target.
+    fn watch(
+        preference: &mut Preference,
+        from: Instant,
+        seconds: u32,
+        status: &Status,
+    ) -> Option<(u32, u64)> {
+        (0..seconds).find_map(|second| Some((second, preference.target(status, 0, from + second * SECOND)?)))
+    }
+
+    #[test]
+    fn the_most_wanted_that_has_been_near_for_a_while_is_to_lead() {
+        let start = Instant::now();
+        assert_eq!(watch(&mut Preference::new(vec![2, 1]), start, 60, &all_near()), Some((5, 2)));
+        let second_is_near = status(true, [Some(1_000), Some(1_000), Some(900)]);
+        assert_eq!(watch(&mut Preference::new(vec![2, 1]), start, 60, &second_is_near), Some((5, 1)));
+        let nobody_is = status(true, [Some(1_000), Some(1_000), None]);
+        assert_eq!(watch(&mut Preference::new(vec![2]), start, 60, &nobody_is), None);
+    }
+
+    #[test]
+    fn a_replica_that_fell_behind_begins_anew() {
+        let (start, mut preference) = (Instant::now(), Preference::new(vec![2]));
+        assert_eq!(watch(&mut preference, start, 4, &all_near()), None);
+        let far = status(true, [Some(1_000), Some(1_000), Some(500)]);
+        assert_eq!(preference.target(&far, 0, start + 4 * SECOND), None);
+        assert_eq!(watch(&mut preference, start + 5 * SECOND, 60, &all_near()), Some((5, 2)));
+    }
+
+    #[test]
+    fn a_leader_that_is_preferred_itself_and_a_follower_do_nothing() {
+        let start = Instant::now();
+        assert_eq!(watch(&mut Preference::new(vec![2, 0]), start, 60, &all_near()), None);
+        let follower = status(false, [None, None, None]);
+        assert_eq!(watch(&mut Preference::new(vec![2]), start, 60, &follower), None);
+    }
+
+    #[test]
+    fn a_lead_that_comes_back_again_and_again_is_offered_ever_more_seldom() {
+        let (mut now, mut preference) = (Instant::now(), Preference::new(vec![2]));
+        let mut waits = Vec::new();
+        for _ in 0..8 {
+            let (seconds, _) = watch(&mut preference, now, 10_000, &all_near()).expect("offered");
+            waits.push(seconds);
+            now += seconds * SECOND;
+            preference.note_try(now);
+        }
+        assert_eq!(waits, [5, 60, 120, 240, 480, 960, 1_920, 3_600]);
+        // After a day the attempts begin anew.
+        now += 24 * 3_600 * SECOND;
+        assert_eq!(watch(&mut preference, now, 60, &all_near()), Some((5, 2)));
+        preference.note_try(now + 5 * SECOND);
+        assert_eq!(watch(&mut preference, now + 5 * SECOND, 100, &all_near()), Some((60, 2)));
+    }
+}

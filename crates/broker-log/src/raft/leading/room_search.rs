@@ -1,0 +1,76 @@
+//! Whether a leader with a full disk is looking for a replica with free space. `disk_full` does the search.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::leader_state::{Hold, LeaderState};
+
+/// What a leader with a full disk knows of the other replicas.
+#[derive(Debug, Default)]
+pub(in crate::raft) enum Search {
+    /// It has not asked them.
+    #[default]
+    None,
+    /// It is asking them, and serves no request until they have answered.
+    UnderWay { _hold: Hold },
+    /// None has room, or none took over.
+    NotFound,
+}
+
+/// The search for a replica with room.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct RoomSearch {
+    search: Mutex<Search>,
+    pub(in crate::raft) wanted: Notify,
+}
+
+impl RoomSearch {
+    /// Called when a send meets a full disk: holds the leader and starts the search, unless a search has already failed.
+    pub(in crate::raft) fn look_for_some(&self, state: &Arc<LeaderState>) -> bool {
+        let mut search = self.search.lock();
+        if let Search::None = *search {
+            *search = Search::UnderWay { _hold: state.hold() };
+            self.wanted.notify_one();
+        }
+        matches!(*search, Search::UnderWay { .. })
+    }
+
+    /// Ends the search, and its hold.
+    pub(in crate::raft) fn end(&self, how: Search) {
+        *self.search.lock() = how;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::Leadership;
+
+    #[test]
+    fn a_full_leader_is_held_while_others_are_asked_and_not_after_that_was_in_vain() {
+        let (state, room) = (Arc::new(LeaderState::new()), RoomSearch::default());
+        state.set(Leadership::Leads { term: 1 }, Instant::now());
+        assert!(room.look_for_some(&state) && room.look_for_some(&state));
+        assert!(!state.leads());
+        room.end(Search::NotFound);
+        assert!(state.leads());
+        assert!(!room.look_for_some(&state));
+        assert!(state.leads(), "it refuses, and serves everything else");
+        room.end(Search::None);
+        assert!(room.look_for_some(&state));
+    }
+
+    #[test]
+    fn the_end_of_a_search_leaves_the_hold_of_a_transfer() {
+        let (state, room) = (Arc::new(LeaderState::new()), RoomSearch::default());
+        state.set(Leadership::Leads { term: 1 }, Instant::now());
+        assert!(room.look_for_some(&state));
+        let _transfer = state.hold();
+        room.end(Search::NotFound);
+        assert!(!state.leads());
+    }
+}

@@ -1,0 +1,352 @@
+//! The state of the group and its members, for operators.
+
+use std::time::Duration;
+
+use protocol::body::{RaftPeerStatus, RaftStatusBody};
+use raft_log::{GroupError, Role};
+use raft_rules::GroupIdentity;
+
+use super::questions::Fitness;
+use super::replica_addresses::GroupFact;
+use crate::raft::integrity::{IntegrityStatus, Standing};
+use crate::raft::replica::RaftReplica;
+use crate::raft::version::version_table::version_max;
+use crate::state::Change;
+use crate::{BrokerLog, Leadership, LogError, OperationError, ReplicaError, change};
+
+/// How long a leadership transfer may take; it usually takes about ten milliseconds.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
+/// How long a change of members is retried.
+const INSIST_FOR: Duration = Duration::from_secs(5);
+/// How long a new member may take until it votes. `mqadmin` waits ten seconds for the answer.
+const ADDED_WITHIN: Duration = Duration::from_secs(8);
+const INSIST_AGAIN: Duration = Duration::from_millis(100);
+/// How long the entries may take that are on their way to a follower that keeps up.
+const IN_FLIGHT_FOR: Duration = Duration::from_millis(500);
+/// A standby that is further behind has not caught up.
+const STANDBY_LAG_MAX: Duration = Duration::from_secs(2);
+const CATCHING_UP: &str = "is still catching up with its leader";
+
+impl RaftReplica {
+    /// The progress of this replica, and what it knows of the others.
+    pub fn status(&self) -> RaftStatusBody {
+        let status = self.log.status().borrow().clone();
+        let index = |index: Option<u64>| index.and_then(|index| i64::try_from(index).ok()).unwrap_or(-1);
+        let signed = |position: u64| i64::try_from(position).unwrap_or(i64::MAX);
+        let name = |number: u64| format!("n{number}");
+        let behind = |index: u64| signed(self.log.bytes_behind(index));
+        let peer = |peer: &raft_log::PeerStatus| RaftPeerStatus {
+            address: peer.address.clone(),
+            alive: peer.is_alive.map_or("", |is_alive| if is_alive { "yes" } else { "no" }).to_owned(),
+            behind_bytes: peer.matched.map_or(-1, behind),
+            broker_address: self.addresses.of(peer.node).unwrap_or_default(),
+            is_standby: peer.is_standby,
+            is_voter: peer.is_voter,
+            matched: index(peer.matched),
+            node: name(peer.node),
+        };
+        let (applied, applied_position) = self.log.applied();
+        let (last, committed) = with_applied(status.last, status.committed, applied);
+        let (integrity, identity) = (self.integrity(), self.group_identity());
+        let lag = status.is_standby(self.number).then(|| self.log.lag());
+        let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+        RaftStatusBody {
+            applied: index(applied),
+            applied_position: signed(applied_position),
+            committed: index(committed),
+            digest: integrity.digest.map(|(_, hash)| format!("{hash:016x}")).unwrap_or_default(),
+            digest_index: index(integrity.digest.map(|(index, _)| index)),
+            first_position: signed(status.first_position),
+            generation: signed(identity.generation),
+            group: self.name.clone(),
+            group_id: if identity.id == 0 { String::new() } else { format!("{:016x}", identity.id) },
+            group_version: self.group_version().0.into(),
+            group_version_max: version_max(&self.config.get().raft).0.into(),
+            lag_millis: lag.map_or(0, |lag| lag.behind.map_or(-1, millis)),
+            last: index(last),
+            last_position: signed(status.last_position.max(applied_position)),
+            leader: status.leader.map(name).unwrap_or_default(),
+            leader_silence_millis: lag.map_or(0, |lag| millis(lag.silence)),
+            needs: self.needs().unwrap_or_default(),
+            node: name(self.number),
+            on_probation: status.may_not_vote,
+            peers: status.peers.iter().map(peer).collect(),
+            ready: self.has_lease(),
+            rebuilds: signed(integrity.rebuilds),
+            role: match status.role {
+                Role::Leader => "LEADER",
+                Role::Follower => "FOLLOWER",
+                Role::Candidate => "CANDIDATE",
+                Role::Learner if lag.is_some() => "STANDBY",
+                Role::Learner => "LEARNER",
+                Role::Stopped => "STOPPED",
+            }
+            .to_owned(),
+            state: match integrity.standing {
+                Standing::Unchecked | Standing::Consistent if self.missing_bytes() > 0 => "incomplete",
+                Standing::Unchecked => "unchecked",
+                Standing::Consistent => "consistent",
+                Standing::Disputed => "disputed",
+                Standing::Diverged => "diverged",
+            }
+            .to_owned(),
+            term: i64::try_from(status.term).unwrap_or(i64::MAX),
+        }
+    }
+
+    /// By how much this machine's clock is ahead of the group's time; 0 if it is right.
+    pub fn clock_ahead_ms(&self) -> i64 {
+        self.clock.ahead_ms()
+    }
+
+    /// How this replica's state compares with that of the others.
+    pub fn integrity(&self) -> IntegrityStatus {
+        self.applier.integrity.status()
+    }
+
+    /// What this replica lacks before another one may be restarted; `None` if nothing.
+    ///
+    /// A follower knows how many entries it lacks, and not their size. So it must show that they are few bytes: it waits a moment
+    /// for those that its leader has now.
+    pub async fn lacks_for_restart(&self) -> Option<&'static str> {
+        if let Some(what) = self.lacks() {
+            return Some(what);
+        }
+        let (mut status, wanted) = (self.log.status(), self.log.leader_last());
+        let has_all = |status: &raft_log::Status| status.role != Role::Follower || status.last >= wanted;
+        let has_all = async { drop(status.wait_for(has_all).await) };
+        match tokio::time::timeout(IN_FLIGHT_FOR, has_all).await {
+            Ok(()) => self.lacks(),
+            Err(_) => Some(CATCHING_UP),
+        }
+    }
+
+    /// The same as far as it is known without a wait: a follower may lack few entries of any size.
+    pub fn lacks(&self) -> Option<&'static str> {
+        let status = self.log.status().borrow().clone();
+        match status.role {
+            Role::Stopped => Some("does not vote"),
+            Role::Learner if !status.is_standby(self.number) => Some("does not vote"),
+            _ if status.may_not_vote || status.outcast.is_some() => Some("does not vote"),
+            _ if self.is_joining() => Some(CATCHING_UP),
+            _ if self.integrity().standing.differs() => Some("has diverged from another replica"),
+            _ if self.missing_bytes() > 0 && !self.has_served_version() => {
+                Some("cannot serve below group version 7: upgrade the other replicas too")
+            }
+            _ if self.missing_bytes() > 0
+                && (status.role != Role::Follower || !self.log_start.stays_incomplete()) =>
+            {
+                Some("lacks the first segments of its group's log")
+            }
+            Role::Learner if self.log.lag().behind.is_some_and(|lag| lag <= STANDBY_LAG_MAX) => None,
+            Role::Learner => Some(CATCHING_UP),
+            Role::Leader if status.ready && !self.log.has_lease() => Some("has no majority"),
+            Role::Leader if status.ready && matches!(self.state.current(), Leadership::Leads { .. }) => None,
+            Role::Leader | Role::Candidate => Some("has no leader yet"),
+            Role::Follower if status.leader.is_none() => Some("has no leader yet"),
+            Role::Follower if self.log.leader_went_silent(status.term) => {
+                Some("does not hear from its leader")
+            }
+            Role::Follower if self.log.is_near_leader() => None,
+            Role::Follower => Some(CATCHING_UP),
+        }
+    }
+
+    /// Adds a member, or accepts a member's new store in the place of the old one. The member first copies the log and then votes,
+    /// and this succeeds when it votes. A copy that takes longer continues in the background, and the error reports its progress.
+    pub async fn add_replica(&self, number: u64, address: &str) -> Result<(), OperationError> {
+        self.report_copy(number, self.insist(|| self.add_reader(number, address))).await
+    }
+
+    /// The same for a member that never votes. This succeeds when it has caught up.
+    pub async fn add_standby(&self, number: u64, address: &str) -> Result<(), OperationError> {
+        let add = || async {
+            self.check_reader(number, address).await?;
+            self.log.add_standby(number, address).await
+        };
+        self.report_copy(number, self.insist(add)).await
+    }
+
+    /// Makes a member a standby, or a voter.
+    pub async fn set_standby(&self, number: u64, is_standby: bool) -> Result<(), OperationError> {
+        self.report_copy(number, self.insist(|| self.log.set_standby(number, is_standby))).await
+    }
+
+    /// Waits a while for a change that ends when this member has copied the log.
+    async fn report_copy(
+        &self,
+        number: u64,
+        adding: impl Future<Output = Result<(), GroupError>>,
+    ) -> Result<(), OperationError> {
+        if let Ok(added) = tokio::time::timeout(ADDED_WITHIN, adding).await {
+            return Ok(added?);
+        }
+        let status = self.log.status().borrow().clone();
+        let Some(peer) = status.peers.iter().find(|peer| peer.node == number) else {
+            return Err(GroupError::TimedOut.into());
+        };
+        let left_bytes = peer.matched.map(|index| self.log.bytes_behind(index));
+        let log_bytes = status.last_position.saturating_sub(status.first_position);
+        if peer.is_standby {
+            return Err(ReplicaError::StandbyCopies { node: number, left_bytes, log_bytes }.into());
+        }
+        Err(ReplicaError::LearnerCopies { node: number, left_bytes, log_bytes }.into())
+    }
+
+    /// Removes a member, whether it has a vote or not.
+    pub async fn remove_replica(&self, number: u64) -> Result<(), OperationError> {
+        let _no_rejoining = self.member_change.lock().await;
+        Ok(self.insist(|| self.log.remove_member(number)).await?)
+    }
+
+    /// Transfers the leadership to this member, or to the best one.
+    pub async fn move_lead(&self, to: Option<u64>) -> Result<(), OperationError> {
+        let leader = self.log.status().borrow().leader;
+        match to {
+            _ if leader != Some(self.number) => Err(GroupError::NotLeader { leader }.into()),
+            Some(to) if to == self.number => Ok(()),
+            Some(to) if let Some(why) = self.fitness_of(to).await.as_ref().and_then(why_unfit) => {
+                Err(GroupError::Refused(format!("n{to} cannot lead: {why}")).into())
+            }
+            to => Ok(self.transfer_leadership(to, TRANSFER_WITHIN).await?),
+        }
+    }
+
+    /// Lets this replica vote again, although it may lack acknowledged entries.
+    pub async fn trust(&self) -> Result<(), OperationError> {
+        tracing::warn!(
+            "trusted by an operator: this replica votes, although it may lack acknowledged entries"
+        );
+        Ok(self.log.force_vote_eligibility().await?)
+    }
+
+    /// Announces the address to which a replica sends its clients. A replica does so itself once it has a leader.
+    pub async fn announce(&self, node: u64, address: String) -> Result<(), LogError> {
+        change(self, &[GroupFact::announcement(node, address, None).into()]).await
+    }
+
+    /// Announces the address of this replica, which leads.
+    pub async fn announce_own_address(&self) -> Result<(), LogError> {
+        self.announce(self.number, self.address().to_string()).await
+    }
+
+    /// The Raft addresses of the other members. One in `dLegerPeers` counts before the one in the log.
+    pub fn other_raft_addresses(&self) -> Vec<String> {
+        let mut members = self.peer_addresses();
+        for peer in &self.log.status().borrow().peers {
+            members.entry(peer.node).or_insert_with(|| peer.address.clone());
+        }
+        members.remove(&self.number);
+        members.into_values().collect()
+    }
+
+    /// The change with which a leader announces its address, and the group's identity.
+    pub(in crate::raft) fn announcement_of(&self, identity: GroupIdentity) -> Change {
+        let identity = (identity != GroupIdentity::default()).then_some(identity);
+        GroupFact::announcement(self.number, self.address().to_string(), identity).into()
+    }
+
+    /// Whether the group knows the address for this replica's clients.
+    pub fn is_announced(&self) -> bool {
+        self.addresses.of(self.number) == Some(self.address().to_string())
+    }
+
+    /// Whether a later generation has taken the group over, so that this replica takes no part in anything.
+    pub fn is_retired(&self) -> bool {
+        self.log.is_retired()
+    }
+
+    /// Whether this replica has a new store, and does not have the tables of its group yet.
+    pub fn is_joining(&self) -> bool {
+        self.log.is_joining()
+    }
+
+    /// The identity of this replica's store, which only its group knows.
+    pub fn store_name(&self) -> String {
+        store_name(self.log.store_identity())
+    }
+
+    /// Whether the group knows this node with this store.
+    pub fn knows_store(&self, node: u64, name: &str) -> bool {
+        self.log.store_of(node).is_some_and(|store| store_name(store) == name)
+    }
+
+    /// This replica's name in its group.
+    pub fn node_name(&self) -> String {
+        format!("n{}", self.number)
+    }
+
+    /// Retries as long as no other replica leads. A leader that lacked contact to a majority for a moment refuses changes of
+    /// members, and so does one with another change in progress. A half-made change would be hard for an operator to understand.
+    async fn insist<T, F>(&self, change: impl Fn() -> F) -> Result<T, GroupError>
+    where
+        F: Future<Output = Result<T, GroupError>>,
+    {
+        let deadline = tokio::time::Instant::now() + INSIST_FOR;
+        loop {
+            let error = match change().await {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            let may_pass = match &error {
+                GroupError::NotLeader { leader } => leader.is_none_or(|leader| leader == self.number),
+                GroupError::Refused(_) | GroupError::TimedOut => true,
+                GroupError::AlreadyFormed
+                | GroupError::TooFewMembers { .. }
+                | GroupError::HasRecords { .. }
+                | GroupError::AwaitsImport { .. }
+                | GroupError::DataAbsent { .. }
+                | GroupError::Witnessed
+                | GroupError::Deleted { .. }
+                | GroupError::Unrepaired(_)
+                | GroupError::PeerUnreachable { .. }
+                | GroupError::TooOld(_)
+                | GroupError::Invalid(_)
+                | GroupError::Stopped
+                | GroupError::Log(_) => false,
+            };
+            if !may_pass || tokio::time::Instant::now() >= deadline {
+                return Err(error);
+            }
+            tracing::info!(%error, "membership change is not complete yet");
+            tokio::time::sleep(INSIST_AGAIN).await;
+        }
+    }
+}
+
+/// Why a replica would give the leadership away at once, and what to do about it.
+fn why_unfit(fitness: &Fitness) -> Option<String> {
+    match (fitness.missing_bytes, fitness.clock_ahead_ms) {
+        (0, 0) => None,
+        (0, ms) => Some(format!("its clock differs from those of its group by {ms} ms. Synchronize it")),
+        (bytes, _) => {
+            Some(format!("it lacks {bytes} bytes of its group's log. Wait until it has fetched them"))
+        }
+    }
+}
+
+fn store_name(identity: u128) -> String {
+    format!("{identity:032x}")
+}
+
+/// The last and the committed index beside what is applied, which may be a moment newer: an applied entry is in the log, and committed.
+fn with_applied(
+    last: Option<u64>,
+    committed: Option<u64>,
+    applied: Option<u64>,
+) -> (Option<u64>, Option<u64>) {
+    let committed = committed.max(applied);
+    (last.max(committed), committed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_applied_that_is_not_committed_and_in_the_log() {
+        assert_eq!(with_applied(Some(9), Some(8), Some(12)), (Some(12), Some(12)));
+        assert_eq!(with_applied(Some(9), Some(8), Some(7)), (Some(9), Some(8)));
+        assert_eq!(with_applied(None, None, Some(3)), (Some(3), Some(3)));
+    }
+}

@@ -1,0 +1,66 @@
+//! What replicas ask each other about their machines and logs. The questions about digests are in `comparison`.
+
+use std::time::Duration;
+
+use raft_log::PeerStatus;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::raft::replica::RaftReplica;
+use crate::state::encode;
+
+/// How long the target of a leadership transfer may take to say how well it would lead.
+const FITNESS_WITHIN: Duration = Duration::from_millis(500);
+
+/// A question; it and its answer are JSON.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(in crate::raft) enum Question {
+    /// The answer is the machine's wall clock.
+    Clock,
+    /// The answer is the member's report for retention.
+    Retention,
+    /// The answer is its [`Fitness`].
+    Fitness,
+    /// Asks the leader to delete what has expired, at any hour. The answer is the start of the group's log after that.
+    DeleteExpired,
+    /// The answer is the identity of the group, as far as the member knows it.
+    Identity,
+    /// The answer is its facts for a diagnosis. The log asks this: see [`raft_log::FACTS_QUESTION`].
+    Facts,
+    /// The answer is the term of its last vote.
+    Term,
+}
+
+/// How well a member would lead.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::raft) struct Fitness {
+    pub(in crate::raft) missing_bytes: u64,
+    pub(in crate::raft) clock_ahead_ms: i64,
+    /// Whether it would serve and take messages, however unhealthy its machine is.
+    pub(in crate::raft) can_serve: bool,
+    /// Whether it would serve consumers, even if its disk refuses messages.
+    pub(in crate::raft) can_serve_reads: bool,
+}
+
+impl RaftReplica {
+    /// The numbers of some members, in rising order.
+    pub(in crate::raft) fn members(&self, is_wanted: impl Fn(&PeerStatus) -> bool) -> Vec<u64> {
+        self.log.status().borrow().peers.iter().filter(|peer| is_wanted(peer)).map(|peer| peer.node).collect()
+    }
+
+    /// `None` if the member does not say.
+    pub(in crate::raft) async fn fitness_of(&self, node: u64) -> Option<Fitness> {
+        self.ask(node, Question::Fitness, FITNESS_WITHIN).await
+    }
+
+    /// `None` if the member cannot be reached, or has failed to answer.
+    pub(in crate::raft) async fn ask<T: DeserializeOwned>(
+        &self,
+        node: u64,
+        question: Question,
+        within: Duration,
+    ) -> Option<T> {
+        let answer = self.log.ask_member(node, encode(&question), within).await.ok()?;
+        serde_json::from_slice::<Option<T>>(&answer).ok()?
+    }
+}

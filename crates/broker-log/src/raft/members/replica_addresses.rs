@@ -1,0 +1,165 @@
+//! The addresses at which clients reach the replicas of a group. Each replica announces its own when it becomes the leader.
+//!
+//! Always true: an address is the one that the replica last announced. So a follower knows where to forward what only the leader
+//! may answer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use raft_rules::GroupIdentity;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use crate::GroupVersion;
+use crate::raft::retention::log_start::LogStart;
+use crate::raft::version::version_table::readable;
+use crate::state::{Change, Digest, Effect, StateError, Table, TableId, decode, encode};
+
+/// The table's number in the log.
+const TABLE: TableId = TableId::ReplicaAddresses;
+
+/// What a first leader of a release up to 0.9.0 announces until every member has said which version it reads.
+const UNDECIDED: GroupVersion = GroupVersion(0);
+
+/// One change of the group's own facts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::raft) enum GroupFact {
+    /// A replica announces the address for its clients.
+    Announced {
+        node: u64,
+        address: String,
+        /// The version that the group began with, or [`UNDECIDED`]. Only releases up to 0.9.0 write it here.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        version: Option<GroupVersion>,
+        /// The identity of the group, from a leader.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        identity: Option<GroupIdentity>,
+        /// The start of the log that a migration presumes; 0 ends that. It travels here because release 0.9.0 ignores an unknown
+        /// field, but not an unknown change.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        presumed_start: Option<u64>,
+    },
+    /// The tables of the classic store that the group began with are in the log. Only an earlier release wrote this.
+    Inherited,
+}
+
+impl GroupFact {
+    pub(in crate::raft) fn announcement(node: u64, address: String, identity: Option<GroupIdentity>) -> Self {
+        Self::Announced { node, address, version: None, identity, presumed_start: None }
+    }
+}
+
+impl From<GroupFact> for Change {
+    fn from(fact: GroupFact) -> Self {
+        Self::new(TABLE, &fact)
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct Known {
+    /// Node → `host:port` of its broker.
+    addresses: BTreeMap<u64, String>,
+    has_inherited: bool,
+    /// The lowest that was decided; absent unless a release from 0.3.0 to 0.9.0 has founded the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    version: Option<GroupVersion>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    identity: Option<GroupIdentity>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    presumed_start: Option<u64>,
+}
+
+/// The table.
+#[derive(Debug, Default)]
+pub struct ReplicaAddresses {
+    known: RwLock<Known>,
+    /// Notified when a replica has announced itself.
+    pub(in crate::raft) announced: Notify,
+    log_start: Arc<LogStart>,
+}
+
+impl ReplicaAddresses {
+    /// An empty table, which passes a presumed start of the log on to `log_start`.
+    pub fn new(log_start: Arc<LogStart>) -> Self {
+        Self { log_start, ..Self::default() }
+    }
+
+    /// The address for a node's clients, if it was ever announced.
+    pub(in crate::raft) fn of(&self, node: u64) -> Option<String> {
+        self.known.read().addresses.get(&node).cloned()
+    }
+
+    /// The addresses of some replicas.
+    pub(in crate::raft) fn of_all(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<String> {
+        let known = self.known.read();
+        known
+            .addresses
+            .iter()
+            .filter(|(node, _)| is_wanted(**node))
+            .map(|(_, address)| address.clone())
+            .collect()
+    }
+
+    /// Whether no replica has led the group yet.
+    pub(in crate::raft) fn is_empty(&self) -> bool {
+        self.known.read().addresses.is_empty()
+    }
+
+    /// The version that an earlier release has founded the group with.
+    pub(in crate::raft) fn version(&self) -> Option<GroupVersion> {
+        self.known.read().version
+    }
+
+    /// The latest identity that a leader has announced.
+    pub(in crate::raft) fn identity(&self) -> GroupIdentity {
+        self.known.read().identity.unwrap_or_default()
+    }
+
+    /// Whether one of the addresses fits.
+    pub(in crate::raft) fn any(&self, fits: impl Fn(&str) -> bool) -> bool {
+        self.known.read().addresses.values().any(|address| fits(address))
+    }
+}
+
+impl Table for ReplicaAddresses {
+    fn id(&self) -> TableId {
+        TABLE
+    }
+
+    fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
+        let fact = decode(TABLE, change)?;
+        let mut known = self.known.write();
+        match fact {
+            GroupFact::Announced { node, address, version, identity, presumed_start } => {
+                known.identity = known.identity.into_iter().chain(identity).reduce(GroupIdentity::or_later);
+                let announced = known.version.into_iter().chain(version.map(readable).transpose()?);
+                known.version = announced.min_by_key(|version| (*version == UNDECIDED, *version));
+                known.presumed_start = presumed_start.or(known.presumed_start).filter(|start| *start > 0);
+                self.log_start.presume(known.presumed_start.unwrap_or(0));
+                known.addresses.insert(node, address);
+                self.announced.notify_one();
+            }
+            GroupFact::Inherited => known.has_inherited = true,
+        }
+        Ok(vec![Effect::DigestDue])
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        encode(&*self.known.read())
+    }
+
+    /// Only the addresses: a replica forgets the fields that its release does not know.
+    fn digest(&self) -> Digest {
+        Digest::of(&encode(&self.known.read().addresses))
+    }
+
+    fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
+        let known: Known = decode(TABLE, snapshot)?;
+        known.version.map(readable).transpose()?;
+        self.log_start.presume(known.presumed_start.unwrap_or(0));
+        *self.known.write() = known;
+        self.announced.notify_one();
+        Ok(())
+    }
+}

@@ -1,0 +1,82 @@
+//! A classic store as the beginning of a group's log.
+
+use std::sync::Arc;
+
+use config::Config;
+use disk::{Bug, Disk, planted};
+use store::{Hooks, StoreError};
+use store_dir::{OwnedStore, Refusal, mark};
+
+use crate::local::StateFiles;
+use crate::raft::applying::state_file::StateFile;
+use crate::state::{Extent, Tables};
+use crate::{LogOwner, OperationError, Recovery, ReplicaError, StoreOrigin};
+
+/// Turns a classic store into a replica's in place: recovers it once more as a classic one, and saves its tables where a replica
+/// expects its own. Returns the end of the store. Each start repeats this until a group has adopted the store, because it may have
+/// been used as a classic one again in between.
+pub(in crate::raft) fn inherit(
+    config: &Config,
+    directory: &OwnedStore,
+    hooks: &Hooks,
+    tables: &Arc<Tables>,
+    owner: &dyn LogOwner,
+) -> Result<u64, OperationError> {
+    let disk = directory.disk();
+    if !disk.exists(&config.commit_log_dir()) {
+        return Ok(0);
+    }
+    let classic = directory.open_store(hooks.clone());
+    let classic = classic.map_err(|error| match error {
+        StoreError::GroupLog { position } => {
+            Refusal::RaftFilesLost { path: config.root_dir().join(mark::RAFT), position }.into()
+        }
+        error => OperationError::from(error),
+    })?;
+    let end = classic.commit_log_max();
+    if end > 0 {
+        StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
+        owner.store_opened(&classic, StoreOrigin::Classic)?;
+        // The group knows nothing of a gap that a queue has yet to leave.
+        let recovery = match (Recovery::from(directory.facts().origin), classic.settle_gaps()?) {
+            (Recovery::Restart | Recovery::Import, true) => Recovery::Copy,
+            (recovery, _) => recovery,
+        };
+        let changes = owner.reconcile(&classic, recovery);
+        tables.apply(&changes).map_err(ReplicaError::of_state)?;
+    }
+    classic.close()?;
+    if end > 0 && !planted(Bug::ClassicTablesUnsaved) {
+        keep_classic_tables(config, disk, tables, end)?;
+        tracing::info!(end, "converting a classic store to a replica");
+    }
+    Ok(end)
+}
+
+/// The replicas of a new group must begin equal, so none fills its tables from its own files.
+pub(in crate::raft) fn warn_of_copied_tables(config: &Config, disk: &dyn Disk) {
+    for file in ["topics.json", "subscriptionGroup.json"] {
+        let path = config.root_dir().join("config").join(file);
+        if disk.exists(&path) {
+            tracing::warn!(
+                "{} is ignored, unless this replica becomes the first leader of a new group. To begin a group with it, copy it to \
+                 every replica",
+                path.display()
+            );
+        }
+    }
+}
+
+pub(in crate::raft) fn keep_classic_tables(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    tables: &Tables,
+    position: u64,
+) -> Result<(), OperationError> {
+    let put_tables = |out: &mut Vec<u8>| {
+        out.extend(tables.snapshot());
+        Ok(Extent::Whole)
+    };
+    let saved = StateFile::new(Arc::clone(disk), config).save(None, position, put_tables);
+    Ok(saved.map_err(ReplicaError::of_state)?)
+}

@@ -1,0 +1,99 @@
+//! `mqbroker --beginNewGroup --salvage`: gives up the damaged entries of a log that has the last copy, and lists them.
+//!
+//! Always true: the saved tables are removed before the log changes. The next start derives tables and queues from the salvaged log,
+//! as every replica does that copies it.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use disk::{Disk, Segments};
+use raft_log::{CopyCheck, LogError, Lost, Salvage};
+use raft_rules::TakeOverRefused;
+use store::Record;
+
+use super::start_log::{LogParts, is_record};
+use crate::OperationError;
+use crate::raft::applying::state_file::StateFile;
+
+/// Begins the check of a replica's log that is about to be copied. `directory` has its Raft files.
+pub fn check_copy(disk: &dyn Disk, directory: &Path, segments: Segments) -> Option<CopyCheck> {
+    CopyCheck::begin(disk, directory, segments, is_record)
+}
+
+/// Checks the whole log. Damage is an error, unless there is a `report` for what is given up. With a `survivor` that may have
+/// a sound copy, nothing is given up. `is_copy_checked` is the result of a [`CopyCheck`] that has just ended.
+pub(in crate::raft) fn salvage(
+    parts: &LogParts<'_>,
+    survivor: Option<u64>,
+    is_copy_checked: bool,
+    report: Option<&mut dyn FnMut(&str)>,
+) -> Result<Result<(), TakeOverRefused>, OperationError> {
+    let config = parts.repair_config();
+    if let Some((position, _)) = raft_log::damage(&config, &parts.disk, &parts.segments)? {
+        parts.complete_deletion(&config, position);
+    } else if is_copy_checked {
+        return Ok(Ok(()));
+    }
+    let Some(salvage) = Salvage::plan(&config, &parts.disk, &parts.segments)? else {
+        return Ok(Ok(()));
+    };
+    let lost = salvage.lost();
+    if let Some(first) = lost.first() {
+        let position = first.positions.start;
+        if let Some(node) = survivor {
+            salvage.leave_to_repair()?;
+            return Ok(Err(TakeOverRefused::Damaged { node, position }));
+        }
+        let Some(report) = report else {
+            return Err(LogError::LastCopy { position }.into());
+        };
+        for Lost { positions, indexes } in &lost {
+            let entries = match indexes {
+                None => "the last entries".to_owned(),
+                Some(indexes) if indexes.start + 1 == indexes.end => format!("entry {}", indexes.start),
+                Some(indexes) => format!("entries {} to {}", indexes.start, indexes.end - 1),
+            };
+            report(&format!(
+                "Lost: {entries}, from {} to {} in the commit log",
+                positions.start, positions.end
+            ));
+            if list_messages(&parts.segments, positions, report)? == 0 {
+                report(
+                    "  no message is readable there. It may have held messages, or changes of topics, groups or offsets",
+                );
+            }
+        }
+        if !salvage.needs_saved_state()? {
+            StateFile::new(Arc::clone(&parts.disk), parts.config).remove()?;
+        }
+    }
+    Ok(salvage.apply().map(Ok)?)
+}
+
+/// Reports the messages whose heads can still be read, and returns their number. The damage may be in what is reported.
+fn list_messages(
+    segments: &Segments,
+    positions: &Range<u64>,
+    report: &mut dyn FnMut(&str),
+) -> Result<usize, disk::DiskError> {
+    let (mut at, mut count) = (positions.start.max(segments.start()), 0);
+    while at < positions.end.min(segments.end()) {
+        let end = positions.end.min(segments.segment_start(at) + segments.segment_bytes());
+        let bytes = segments.salvage(at, (end - at) as usize)?;
+        for (from, position) in (0..bytes.len()).zip(at..) {
+            if let Some(record) =
+                Record::parse(&bytes[from..]).filter(|record| record.physical_offset == position)
+            {
+                let Record { queue_id, queue_offset, .. } = record;
+                let topic = record.topic_text().escape_debug();
+                report(&format!(
+                    "  message of topic {topic}, queue {queue_id}, offset {queue_offset}, at {position}"
+                ));
+                count += 1;
+            }
+        }
+        at = end;
+    }
+    Ok(count)
+}

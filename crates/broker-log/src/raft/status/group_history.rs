@@ -1,0 +1,120 @@
+//! What a replica remembers of its group for tools and metrics: the last change of leaders, and the speed of each member.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::Leadership;
+
+/// How often the replicas' progress is sampled to compute their speed.
+const SPEED_PERIOD: Duration = Duration::from_secs(1);
+
+/// A change of leaders that clients could notice.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Failover {
+    /// When the new leader was known here, in milliseconds since 1970; 0 while the first leader leads.
+    pub at_ms: i64,
+    /// How long no leader was known.
+    pub took: Duration,
+    /// The number of failovers since this broker started.
+    pub count: u64,
+}
+
+/// The history of the group that its status needs.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct GroupHistory {
+    /// The last term with a leader.
+    led_term: Option<u64>,
+    leaderless_since: Option<Instant>,
+    pub(in crate::raft) failover: Failover,
+    speeds: Speeds,
+}
+
+/// The position of each replica a second ago, and the bytes that it received in that second.
+#[derive(Debug, Default)]
+struct Speeds {
+    sampled: Option<Instant>,
+    positions: BTreeMap<u64, u64>,
+    bytes_per_second: BTreeMap<u64, u64>,
+}
+
+impl GroupHistory {
+    /// The bytes that a replica has received in the last second.
+    pub(in crate::raft) fn speed_of(&self, node: u64) -> u64 {
+        self.speeds.bytes_per_second.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Whether this replica has led or followed since its start.
+    pub(in crate::raft) fn has_had_leader(&self) -> bool {
+        self.led_term.is_some()
+    }
+
+    /// Notes the current leadership.
+    pub(in crate::raft) fn note_leadership(&mut self, leadership: &Leadership, now: Instant, now_ms: i64) {
+        match leadership {
+            Leadership::Leaderless { .. } => drop(self.leaderless_since.get_or_insert(now)),
+            Leadership::Leads { term } | Leadership::Follows { term, .. } => {
+                let since = self.leaderless_since.take();
+                if self.led_term.replace(*term).is_some_and(|before| before != *term) {
+                    let took = since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+                    self.failover = Failover { at_ms: now_ms, took, count: self.failover.count + 1 };
+                }
+            }
+            Leadership::Copies => {}
+        }
+    }
+
+    /// Samples the replicas' positions, at most once a second.
+    pub(in crate::raft) fn note_positions(
+        &mut self,
+        positions: impl FnOnce() -> BTreeMap<u64, u64>,
+        now: Instant,
+    ) {
+        let speeds = &mut self.speeds;
+        let passed = speeds.sampled.map(|sampled| now.saturating_duration_since(sampled));
+        if passed.is_some_and(|passed| passed < SPEED_PERIOD) {
+            return;
+        }
+        let positions = positions();
+        let seconds = passed.unwrap_or(SPEED_PERIOD).as_secs_f64();
+        let speed = |(node, position): (&u64, &u64)| {
+            let before = speeds.positions.get(node).copied().unwrap_or(*position);
+            (*node, (position.saturating_sub(before) as f64 / seconds) as u64)
+        };
+        speeds.bytes_per_second = positions.iter().map(speed).collect();
+        (speeds.positions, speeds.sampled) = (positions, Some(now));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failover_is_counted_when_a_new_leader_is_known_and_the_first_leader_is_none() {
+        let (mut history, begin) = (GroupHistory::default(), Instant::now());
+        let mut note = |leadership: &Leadership, at_ms: u64| {
+            history.note_leadership(leadership, begin + Duration::from_millis(at_ms), at_ms as i64);
+            history.failover
+        };
+        let leaderless = Leadership::Leaderless { term: 1 };
+        note(&leaderless, 0);
+        assert_eq!(note(&Leadership::Leads { term: 1 }, 300), Failover::default());
+        note(&leaderless, 5_000);
+        note(&leaderless, 5_100);
+        let follows = Leadership::Follows { term: 2, leader: None };
+        let expected = Failover { at_ms: 5_250, took: Duration::from_millis(250), count: 1 };
+        assert_eq!(note(&follows, 5_250), expected);
+        assert_eq!(note(&follows, 9_000), expected);
+        let expected = Failover { at_ms: 9_500, took: Duration::ZERO, count: 2 };
+        assert_eq!(note(&Leadership::Leads { term: 3 }, 9_500), expected, "no time without a known leader");
+    }
+
+    #[test]
+    fn speeds_are_bytes_of_the_last_second() {
+        let (mut history, begin) = (GroupHistory::default(), Instant::now());
+        for (at_ms, position) in [(0, 1_000), (500, 1_500), (2_000, 5_000)] {
+            history.note_positions(|| BTreeMap::from([(1, position)]), begin + Duration::from_millis(at_ms));
+        }
+        assert_eq!(history.speeds.bytes_per_second[&1], 2_000);
+    }
+}

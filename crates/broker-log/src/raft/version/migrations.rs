@@ -1,0 +1,124 @@
+//! A replica's store whose Raft log has the first format. `mqbroker --beginNewGroup` replays it from the beginning into today's
+//! tables and queues, and makes it the beginning of a new group.
+//!
+//! Always true: a start refuses such a store and changes nothing. Until `raft/manifest` is replaced at the very end, the command
+//! can be repeated.
+
+mod group_version;
+
+use std::sync::Arc;
+
+use raft_log::{ApplySink, LegacyLog, SinkError, Translate};
+use store::{Hooks, MessageStore, NoListener};
+use store_dir::OwnedStore;
+
+pub(in crate::raft) use self::group_version::{raise_version, settle_log_start};
+use crate::raft::applying::apply::{Applier, Sink};
+use crate::raft::applying::snapshot::{Ends, QueueEnds, encode_snapshot};
+use crate::raft::applying::state_file::StateFile;
+use crate::raft::start::start_log::LogParts;
+use crate::state::{Change, CopiedTables, Stamp, StateError, Tables, encode_changes};
+use crate::{LogOwner, OperationError, ReplicaError, StoreOrigin};
+
+/// One command of the first format, as its reader understands it.
+#[derive(Debug, Clone, PartialEq)]
+pub enum LegacyCommand {
+    /// Changes of today's tables.
+    Changes(Vec<Change>),
+    /// The ends of a topic's queues when a snapshot was taken.
+    QueueEnds(QueueEnds),
+}
+
+/// Reads state in the first format, whose meaning the log does not know.
+pub trait LegacyState {
+    /// Empty tables for everything that the state can contain.
+    fn tables(&self) -> Tables;
+    /// Reads one command.
+    fn read(&self, command: &[u8]) -> Result<LegacyCommand, StateError>;
+}
+
+/// The broker does not run during the command, so no part of it follows the log.
+pub(in crate::raft) struct NoOwner;
+
+impl LogOwner for NoOwner {
+    fn store_opened(&self, _: &Arc<MessageStore>, _: StoreOrigin) -> Result<(), OperationError> {
+        Ok(())
+    }
+    fn founding_changes(&self, _: Stamp) -> Vec<Change> {
+        Vec::new()
+    }
+    fn reconcile(&self, _: &MessageStore, _: crate::Recovery) -> Vec<Change> {
+        Vec::new()
+    }
+    fn noted_changes(&self) -> Vec<Change> {
+        Vec::new()
+    }
+    fn leadership_changes(&self) {}
+    fn topics_changed(&self) {}
+}
+
+struct Translation<'a>(&'a dyn LegacyState);
+
+impl Translate for Translation<'_> {
+    fn command(&self, command: &[u8]) -> Result<Vec<u8>, SinkError> {
+        Ok(match self.0.read(command)? {
+            LegacyCommand::Changes(changes) => encode_changes(&changes),
+            LegacyCommand::QueueEnds(_) => encode_changes(&[]),
+        })
+    }
+
+    /// The state is the shortest list of commands that leads to it, each after its length.
+    fn state(&self, state: &[u8]) -> Result<Vec<u8>, SinkError> {
+        let (tables, mut ends) = (CopiedTables::new(Arc::new(self.0.tables())), QueueEnds::new());
+        let mut at = 0;
+        while at < state.len() {
+            let torn = StateError::Torn { at };
+            let Some(length) = state[at..].first_chunk::<4>() else { return Err(torn.into()) };
+            let begin = at + length.len();
+            let Some(command) = state.get(begin..begin + u32::from_be_bytes(*length) as usize) else {
+                return Err(torn.into());
+            };
+            match self.0.read(command)? {
+                LegacyCommand::Changes(changes) => drop(tables.apply(changes)?),
+                LegacyCommand::QueueEnds(more) => ends.extend(more),
+            }
+            at = begin + command.len();
+        }
+        // An entry without a name distinguishes a group without queues from a snapshot that does not list them.
+        if ends.remove("").is_none() {
+            return Err("the log's snapshot does not say where the queues end".into());
+        }
+        Ok(encode_snapshot(tables.freeze(), Ends { queues: ends, ..Ends::default() })?)
+    }
+}
+
+/// Converts the files of a log in the first format to today's, if this is one. Its entries then are the beginning of a log.
+pub(in crate::raft) fn bring_up_to_date(
+    directory: &OwnedStore,
+    parts: &LogParts<'_>,
+    state: &dyn LegacyState,
+) -> Result<(), OperationError> {
+    let (config, disk, segments) = (parts.config, &parts.disk, &parts.segments);
+    let log = LegacyLog::open(&parts.log_config(), &config.raft.group, disk, segments);
+    let Some(log) = log? else { return Ok(()) };
+    // The next write to the store returns the error too, and then the command fails.
+    let fatal = |error: &store::StoreError| tracing::error!(%error, "the store failed");
+    let hooks = Hooks::new(Arc::new(NoListener), Arc::new(fatal), parts.runtime.clone());
+    let store = directory.open_store_on(segments, hooks)?;
+    let mut file = StateFile::new(Arc::clone(disk), config);
+    // The log has everything that the file of the tables contains.
+    let saved = file.load().ok().flatten();
+    if saved.is_none_or(|saved| state.tables().restore(&saved.whole.tables).is_err()) {
+        file.remove().map_err(|error| OperationError::Disk(Arc::new(error)))?;
+    }
+    let tables = Arc::new(state.tables());
+    let applier =
+        Applier::open(Arc::clone(&store), Arc::clone(segments), tables, file, Arc::new(NoOwner), None);
+    let applier = applier.map_err(ReplicaError::of_state)?;
+    let mut sink = Sink::new(Arc::clone(&applier));
+    log.replay(&mut sink, &Translation(state))?;
+    applier.save_whole().map_err(ReplicaError::of_state)?;
+    let state = sink.system_state().and_then(|encode| encode()).map_err(ReplicaError::of_state)?;
+    store.close()?;
+    Ok(log.replace_files(state)?)
+}

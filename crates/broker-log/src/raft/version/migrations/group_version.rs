@@ -1,0 +1,85 @@
+//! Raises a group below version 7, which does not serve before that (docs/adr/0036-group-version.md).
+//!
+//! Below version 5 a group has not recorded where its log starts, and its replicas may have deleted different segments. The log starts
+//! at the first segment that a member still has. That start is only presumed until every member has reported.
+//!
+//! Always true: one entry has the version and the presumed start, so a kill leaves both or neither. No segment is deleted because of a
+//! presumed start.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::raft::members::replica_addresses::GroupFact;
+use crate::raft::replica::RaftReplica;
+use crate::raft::retention::log_start::LogStart;
+use crate::raft::retention::{Expired, collect};
+use crate::raft::version::version_table::VersionTable;
+use crate::state::Change;
+use crate::{BrokerLog, GroupVersion, OperationError, ReplicaError, change};
+
+/// From this version on, the log has its start.
+const RECORDS_START: GroupVersion = GroupVersion(5);
+/// How often a leader asks the members where their logs start, until all have reported.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The entry that raises the group. Tiered storage records the retention of its manifest itself, before it changes the bucket.
+pub(in crate::raft) async fn raise_version(replica: &RaftReplica) -> Result<Vec<Change>, OperationError> {
+    // Release 0.3.0 stops at the version only if that is the first change, and the entry has no table that it does not know.
+    let mut changes = vec![VersionTable::raise(GroupVersion::V7)];
+    if replica.group_version() < RECORDS_START {
+        let reports = collect(replica, Expired::OneBatch).await?;
+        if !reports.are_of_majority() {
+            let answering = reports.of_voters.len();
+            return Err(ReplicaError::NoMajorityToRaise { answering, voters: reports.voters }.into());
+        }
+        changes.push(presume(replica, reports.first_written()));
+    }
+    Ok(changes)
+}
+
+/// Lowers a presumed start when a member returns with older segments, which the others then fetch. Records the start once every member
+/// has reported. Runs until it is dropped.
+pub(in crate::raft) async fn settle_log_start(replica: Arc<RaftReplica>) {
+    loop {
+        let before = presumed_start(&replica);
+        let applied = replica.held().end;
+        replica.runtime.grid().sleep(PERIOD).await;
+        if before.is_none() || !replica.log.status().borrow().ready {
+            continue;
+        }
+        let Ok(mut reports) = collect(&replica, Expired::OneBatch).await else { continue };
+        // A member of an earlier release stops at the version, and the group would wait for its segments.
+        reports.keep_applied_to(applied);
+        let Some(presumed) = presumed_start(&replica) else { continue };
+        let start = reports.first_written().min(presumed);
+        let changes = if reports.are_of_all() {
+            vec![LogStart::record(start), presume(&replica, 0)]
+        } else if start < presumed {
+            vec![presume(&replica, start)]
+        } else {
+            continue;
+        };
+        if change(&*replica, &changes).await.is_ok() {
+            tracing::info!(start, is_final = reports.are_of_all(), "the start of the group's log is set");
+        }
+    }
+}
+
+/// `None` also once retention has moved the start that far.
+fn presumed_start(replica: &RaftReplica) -> Option<u64> {
+    Some(replica.log_start.presumed.load(Ordering::Acquire)).filter(|start| *start > replica.log_start.get())
+}
+
+/// The change that presumes a start; with 0, none.
+fn presume(replica: &RaftReplica, start: u64) -> Change {
+    let address = replica.address().to_string();
+    GroupFact::Announced {
+        node: replica.number,
+        address,
+        version: None,
+        identity: None,
+        presumed_start: Some(start),
+    }
+    .into()
+}

@@ -1,0 +1,221 @@
+//! Sets the version of the group (docs/adr/0036-group-version.md).
+//!
+//! Always true: a leader serves only at version 7 or later, and never sets a version that a member has said it cannot read. A new
+//! group takes the latest such version by itself, and an older group takes 7. From then on only an operator raises the version, after
+//! every member has answered.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::{Bug, planted};
+use futures_util::future::join_all;
+use raft_log::GroupError;
+
+use super::migrations;
+use super::version_table::{VersionTable, version_max};
+use crate::error::too_old;
+use crate::raft::replica::RaftReplica;
+use crate::raft::retention::log_start::LogStart;
+use crate::state::Change;
+use crate::{BrokerLog, GroupVersion, LogError, OperationError, ReplicaError, change};
+
+/// How often a replica checks the version of its group.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The pause after an attempt to set the version.
+const AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// How long a leader that cannot set the version tries to hand over.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(1);
+
+/// By node, the latest version that it reads.
+type Answers = BTreeMap<u64, Result<GroupVersion, GroupError>>;
+
+impl RaftReplica {
+    /// Raises the version to the latest that this release reads. After that no replica can go back to a release that does not read it.
+    pub async fn finalize_upgrade(&self) -> Result<(), OperationError> {
+        let latest = GroupVersion::LATEST;
+        let stays = self.group_version();
+        if stays >= latest {
+            return Ok(());
+        }
+        if !self.has_served_version() {
+            return Err(LogError::NotLeader { leader: None }.into());
+        }
+        for (node, answer) in self.ask_versions(BTreeMap::new()).await {
+            let version =
+                answer.map_err(|error| ReplicaError::UpgradeUnanswered { stays, source: Arc::new(error) })?;
+            if version < latest {
+                return Err(ReplicaError::UpgradeUnreadable { stays, node, version }.into());
+            }
+        }
+        for (node, address) in self.other_members(BTreeMap::new()) {
+            let checked = self.log.check_proof_of(node, &address).await;
+            checked.map_err(|error| ReplicaError::UpgradeUnproven { stays, source: Arc::new(error) })?;
+        }
+        self.set_version(&[VersionTable::raise(latest)]).await?;
+        self.review_proofs().await;
+        Ok(())
+    }
+
+    /// Whether the group has a version at which this release serves, as far as this replica has applied the log.
+    pub(in crate::raft) fn has_served_version(&self) -> bool {
+        self.group_version() >= GroupVersion::V7
+    }
+
+    /// Warns an operator who may rely on a rollback that is no longer possible, or soon will not be.
+    pub(in crate::raft) fn warn_of_version(&self) {
+        let version = self.group_version();
+        let held = version_max(&self.config.get().raft);
+        if version > held {
+            tracing::warn!(
+                "raftGroupVersionMax is {held}, but the group has version {version} already, and cannot go back. Remove that key: with \
+                 it, this replica would not rejoin with an empty store"
+            );
+        } else if !self.has_served_version() && !self.addresses.is_empty() {
+            tracing::warn!(
+                "the group has version {version}, and this release leads only from version 7 on. It raises the group once a majority \
+                 runs and no running member is too old. Upgrade all replicas together: there is no rollback after that"
+            );
+        }
+    }
+
+    /// Adds a member, unless it cannot read the log.
+    pub(in crate::raft) async fn add_reader(&self, node: u64, address: &str) -> Result<(), GroupError> {
+        self.check_reader(node, address).await?;
+        self.log.add_learner(node, address).await
+    }
+
+    /// Refuses a future member that cannot read the log.
+    pub(in crate::raft) async fn check_reader(&self, node: u64, address: &str) -> Result<(), GroupError> {
+        let needed = self.group_version();
+        if node != self.number {
+            let version = GroupVersion(self.log.version_max_of(node, address).await?);
+            if version < needed {
+                return Err(GroupError::TooOld(too_old(node, version, needed)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The addresses of these nodes and of the members, without this replica.
+    fn other_members(&self, mut nodes: BTreeMap<u64, String>) -> BTreeMap<u64, String> {
+        nodes.extend(self.log.status().borrow().peers.iter().map(|peer| (peer.node, peer.address.clone())));
+        nodes.remove(&self.number);
+        nodes
+    }
+
+    /// Asks all members, and these future members.
+    async fn ask_versions(&self, future: BTreeMap<u64, String>) -> Answers {
+        let nodes = self.other_members(future);
+        let own = version_max(&self.config.get().raft);
+        let versions = nodes.iter().map(|(node, address)| self.log.version_max_of(*node, address));
+        let versions = join_all(versions).await.into_iter().map(|answer| answer.map(GroupVersion));
+        nodes.keys().copied().zip(versions).chain([(self.number, Ok(own))]).collect()
+    }
+
+    /// Gives a new group its version, or raises an old one. Absent members do not count, so that a majority can serve.
+    async fn set_served_version(&self) -> Result<(), OperationError> {
+        let is_new = self.addresses.is_empty();
+        // A group that begins with a classic store has only one member at first.
+        let future = if is_new { self.peer_addresses() } else { BTreeMap::new() };
+        let answers = self.ask_versions(future).await;
+        let version = match lowest_version(&answers, &self.log.committed_voters()) {
+            Ok(_) if planted(Bug::GroupVersionIgnored) => GroupVersion::LATEST,
+            Ok(version) => version,
+            Err(error) => {
+                self.hand_over_for(&error).await;
+                return Err(error.into());
+            }
+        };
+        let changes = if is_new {
+            // A classic store has deleted its first segments without recording that.
+            vec![VersionTable::raise(version), LogStart::record(self.held().start)]
+        } else {
+            migrations::raise_version(self).await?
+        };
+        Ok(self.set_version(&changes).await?)
+    }
+
+    /// Leaves the leadership to a member of an earlier release, which serves at the group's version.
+    async fn hand_over_for(&self, obstacle: &ReplicaError) {
+        let target = if let ReplicaError::MemberTooOld { node, .. } = obstacle { Some(*node) } else { None };
+        if let Err(error) = self.transfer_leadership(target, TRANSFER_WITHIN).await {
+            tracing::debug!(%error, "leadership transfer has not succeeded yet");
+        }
+    }
+
+    async fn set_version(&self, changes: &[Change]) -> Result<(), LogError> {
+        change(self, changes).await?;
+        tracing::info!(version = %self.group_version(), "group version set");
+        Ok(())
+    }
+}
+
+/// Has each leader of a group without a version at which it serves set one. Runs until it is dropped.
+pub(in crate::raft) async fn keep_version_served(replica: Arc<RaftReplica>) {
+    let mut status = replica.log.status();
+    let mut logged = String::new();
+    loop {
+        if replica.has_served_version() {
+            replica.runtime.grid().sleep(PERIOD).await;
+            continue;
+        }
+        if status.wait_for(|status| status.ready || replica.has_served_version()).await.is_err() {
+            return;
+        }
+        // Tables that are about to be replaced may lack the version.
+        if !replica.has_served_version()
+            && replica.applier.integrity.is_sound()
+            && let Err(error) = replica.set_served_version().await
+            && error.to_string() != logged
+        {
+            logged = error.to_string();
+            tracing::warn!(%error, "this replica does not serve as the leader until it has set the group's version; will retry");
+        }
+        tokio::time::sleep(AGAIN_AFTER).await;
+    }
+}
+
+/// The latest version that all of those that have answered read. They must be a majority of the voters.
+fn lowest_version(answers: &Answers, voters: &[u64]) -> Result<GroupVersion, ReplicaError> {
+    let mut lowest = GroupVersion::LATEST;
+    let mut answering = 0;
+    for (&node, answer) in answers {
+        let Ok(version) = *answer else { continue };
+        if version < GroupVersion::V7 {
+            return Err(ReplicaError::MemberTooOld { node, version });
+        }
+        lowest = lowest.min(version);
+        answering += usize::from(voters.contains(&node));
+    }
+    if answering > voters.len() / 2 {
+        Ok(lowest)
+    } else {
+        Err(ReplicaError::NoMajorityToRaise { answering, voters: voters.len() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 3 has no vote.
+    fn lowest_of(versions: [Option<u32>; 4]) -> Result<u32, String> {
+        let answer = |version: Option<u32>| version.map(GroupVersion).ok_or(GroupError::TimedOut);
+        let answers = (0..).zip(versions.map(answer)).collect();
+        lowest_version(&answers, &[0, 1, 2]).map(|version| version.0).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_lowest_answer_counts_once_a_majority_of_the_voters_has_answered() {
+        assert_eq!(lowest_of([Some(8), Some(8), None, None]), Ok(8));
+        assert_eq!(lowest_of([Some(8), Some(8), Some(8), Some(7)]), Ok(7));
+        assert!(lowest_of([Some(8), None, None, Some(8)]).is_err_and(|said| said.contains("1 of 3 voters")));
+    }
+
+    #[test]
+    fn a_running_member_that_cannot_read_version_7_keeps_the_group_at_its_version() {
+        let said = lowest_of([Some(8), Some(8), Some(4), None]).unwrap_err();
+        assert!(said.starts_with("n2 reads group versions up to 4, not 7: upgrade it"), "{said}");
+    }
+}
