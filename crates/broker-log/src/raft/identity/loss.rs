@@ -1,5 +1,5 @@
 //! What a group does after it has lost committed entries: consumers that kept running may hold offsets of lost messages
-//! (docs/adr/0040).
+//! (docs/adr/0069).
 //!
 //! Always true: a leader that knows of a loss serves no request before the log has the owner's changes for it.
 
@@ -62,7 +62,7 @@ impl RaftReplica {
         count > 0
     }
 
-    /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/adr/0077).
+    /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/adr/0071).
     /// Keeps `held` until that is in force, and returns whether it has proposed one.
     pub(in crate::raft) fn prepare_succession(
         self: &Arc<Self>,
