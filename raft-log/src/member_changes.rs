@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use raft_rules::Quorum;
 
 use crate::error::GroupError;
 use crate::membership::keeping_up::keeps_up;
@@ -159,7 +160,7 @@ impl RaftLog {
             if answers? {
                 silent.remove(&node);
             }
-            if (voters - silent.len()) * 2 > voters {
+            if Quorum::of(voters).is_met_by(voters - silent.len()) {
                 return Ok(());
             }
         }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use protocol::body::{HAConnectionRuntimeInfo, RaftPeerStatus, RaftStatusBody};
+use raft_rules::Quorum;
 
 use super::lines::{Line, Page, classes_in, labels};
 use crate::parts::BrokerParts;
@@ -114,7 +115,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
 fn has_leader(status: &RaftStatusBody) -> bool {
     let voters = || status.peers.iter().filter(|peer| peer.is_voter);
     let alive = voters().filter(|peer| peer.alive == "yes").count();
-    !status.leader.is_empty() && (status.role != "LEADER" || alive * 2 > voters().count())
+    !status.leader.is_empty() && (status.role != "LEADER" || Quorum::of(voters().count()).is_met_by(alive))
 }
 
 /// RocketMQ's page has no such metrics; its tools show the same with `haStatus`.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::Quorum;
 use crate::known_group::Witness;
 
 /// The Raft address of each standby of a group, by node. The configuration of a voter names none, so a founder learns them from the name
@@ -80,7 +81,7 @@ pub fn may_found(members: &[Founder], bootstrap: Bootstrap, witness: Witness) ->
     let needs_all = bootstrap == Bootstrap::Everybody || matches!(witness, Witness::Saw(_));
     match members.iter().position(|member| *member != Founder::Ready) {
         Some(at) if needs_all => Err(NotFounded::Absent(at)),
-        _ if present <= members.len() / 2 => Err(NotFounded::TooFew(present)),
+        _ if !Quorum::of(members.len()).is_met_by(present) => Err(NotFounded::TooFew(present)),
         _ if matches!(witness, Witness::Awaited | Witness::Taken) => Err(NotFounded::Witnessed),
         _ => Ok(()),
     }

@@ -7,6 +7,7 @@ mod diagnosis;
 mod founding;
 mod identity;
 mod known_group;
+mod quorum;
 mod rejoining;
 mod rival_founders;
 mod take_over;
@@ -19,6 +20,7 @@ pub use diagnosis::{
 pub use founding::{Bootstrap, Founder, NotFounded, Standbys, may_found, welcomes_founder};
 pub use identity::{GroupIdentity, LogEnd, Mark, second_of};
 pub use known_group::{Claim, KnownGroup, Objection, ReplacedGroup, Verdict, Witness};
+pub use quorum::Quorum;
 pub use rejoining::{RejoinStep, Seat};
 pub use rival_founders::LogContent;
 pub use take_over::{Survey, Survivor, TakeOverRefused};

@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 
+use crate::Quorum;
 use crate::identity::LogEnd;
 
 /// Another member that answers with the store by which the group knows it.
@@ -100,7 +101,7 @@ impl Survey {
         let others = self.survivors.iter().filter(|survivor| survivor.is_voter).count();
         // This replica only has to start to count.
         let alive = others + usize::from(self.is_voter);
-        if others > 0 && alive > self.voters / 2 {
+        if others > 0 && Quorum::of(self.voters).is_met_by(alive) {
             return Err(TakeOverRefused::LiveMajority { alive, voters: self.voters });
         }
         let best = self.survivors.iter().filter_map(|survivor| Some((survivor.last?, survivor.node))).max();

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_rules::{Bootstrap, Founder, NotFounded, Witness, may_found};
+use raft_rules::{Bootstrap, Founder, NotFounded, Quorum, Witness, may_found};
 
 use crate::error::GroupError;
 use crate::net::handshake::{CallError, Refusal, Welcome};
@@ -52,7 +52,7 @@ fn refusal(why: NotFounded, asked: &[Asked]) -> GroupError {
             unreachable(*node, address, error.unwrap_or(&CallError::Unexpected))
         }
         NotFounded::TooFew(present) => {
-            GroupError::TooFewMembers { present, members, needed: members / 2 + 1 }
+            GroupError::TooFewMembers { present, members, needed: Quorum::of(members).size() }
         }
         NotFounded::Witnessed => GroupError::Witnessed,
     }

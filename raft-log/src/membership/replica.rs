@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use raft_rules::Standbys;
+use raft_rules::{Quorum, Standbys};
 use runtime::Runtime;
 use tokio::sync::Notify;
 
@@ -441,7 +441,8 @@ impl Replica {
     pub(crate) fn confirm_complete(&self, member: Option<u64>) {
         if self.eligibility.is_asking() {
             // With this many other voters, this node is part of a majority.
-            let needed = self.voters.read().as_ref().map_or(usize::MAX, |voters| voters.len() / 2);
+            let needed =
+                self.voters.read().as_ref().map_or(usize::MAX, |voters| Quorum::of(voters.len()).size() - 1);
             self.eligibility.confirm(member, needed);
             self.changed.notify_one();
         }

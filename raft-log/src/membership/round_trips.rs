@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use raft_rules::Quorum;
+
 /// A member's round trip is the shortest of so many. The others may have waited for a core, a disk or a queue.
 const SAMPLES: usize = 12;
 
@@ -25,7 +27,7 @@ impl RoundTrips {
         let mut shortest =
             Vec::from_iter(shortest.filter(|took| *took < Duration::MAX).chain([Duration::ZERO]));
         shortest.sort_unstable();
-        self.to_majority = shortest.get(voters.len() / 2).copied().unwrap_or_default();
+        self.to_majority = shortest.get(Quorum::of(voters.len()).size() - 1).copied().unwrap_or_default();
     }
 
     /// The round trip to the nearest majority; zero while it is not known.

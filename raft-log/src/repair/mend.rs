@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::{Bug, Segments, planted};
+use raft_rules::Quorum;
 use runtime::Runtime;
 
 use crate::error::LogError;
@@ -72,7 +73,8 @@ impl Hole {
             _ => None,
         });
         let deleted: Vec<(u64, bool)> = deleted.collect();
-        let is_majority = 2 * deleted.len() > self.lacks.len() + 1 || planted(Bug::OnePeerExpires);
+        let is_majority =
+            Quorum::of(self.lacks.len() + 1).is_met_by(deleted.len()) || planted(Bug::OnePeerExpires);
         deleted
             .into_iter()
             .filter(|(_, is_by_group)| *is_by_group || is_majority)

@@ -12,7 +12,7 @@ use disk::{Bug, Disk, Segments, planted};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use raft_rules::{Activity, ReplicaFacts};
+use raft_rules::{Activity, Quorum, ReplicaFacts};
 
 use crate::config::RaftLogConfig;
 use crate::error::{GroupError, LogError};
@@ -362,7 +362,10 @@ fn verdict(hole: &Hole, damage: Damage, members: &Members, own: u64) -> Verdict 
     } else if all(|lack| matches!(lack, Lack::Never { .. })) {
         Verdict::Drop
     } else if all(|lack| matches!(lack, Lack::Never { .. } | Lack::Differs))
-        || members.voters.iter().any(|set| 2 * set.iter().filter(is_sure).count() > set.len())
+        || members
+            .voters
+            .iter()
+            .any(|set| Quorum::of(set.len()).is_met_by(set.iter().filter(is_sure).count()))
     {
         Verdict::DropAndCatchUp
     } else {

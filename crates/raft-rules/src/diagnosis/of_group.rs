@@ -9,6 +9,7 @@ use super::facts::{Activity, Contact, GroupView, Peer, Place, ReplicaFacts, Unfi
 use super::of_replica::{
     forget, lost_founding, name_refused, of_another_group, outside, retired, too_few_voters,
 };
+use crate::Quorum;
 use crate::identity::Mark;
 use crate::known_group::Objection;
 
@@ -107,7 +108,7 @@ impl<'a> Group<'a> {
     }
 
     fn majority(&self) -> usize {
-        self.voters.len() / 2 + 1
+        Quorum::of(self.voters.len()).size()
     }
 
     /// The voters that take part in elections, or would if they were trusted.

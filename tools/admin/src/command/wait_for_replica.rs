@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use daemon::Properties;
 use protocol::body::RaftStatusBody;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use raft_rules::Quorum;
 use remoting::RemotingError;
 use tokio::time::{Instant, sleep};
 
@@ -118,7 +119,7 @@ async fn why_needed(call: &Call<'_>, address: &str) -> Result<Option<String>, Ad
         ready += usize::from(response.is_ok());
     }
     let reason = format!("without it, {} has only {ready} of {} voters ready", replica.group, voters.len());
-    Ok((!voters.is_empty() && ready * 2 <= voters.len()).then_some(reason))
+    Ok((!voters.is_empty() && !Quorum::of(voters.len()).is_met_by(ready)).then_some(reason))
 }
 
 async fn wait(call: &mut Call<'_>, address: &str, timeout: Option<Duration>) -> anyhow::Result<()> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use raft_rules::Quorum;
 use store::Admission;
 
 use crate::raft::members::questions::Question;
@@ -59,7 +60,7 @@ async fn still_leads(replica: &RaftReplica) -> bool {
         replica.ask(node, Question::Term, CONFIRMED_WITHIN).await == Some(term)
     };
     let answers: FuturesUnordered<_> = voters.iter().map(is_in_term).collect();
-    let majority = voters.len() / 2 + 1;
+    let majority = Quorum::of(voters.len()).size();
     let confirming = answers.filter(|confirms| ready(*confirms)).take(majority).count().await;
     confirming == majority && replica.log.has_applied_committed()
 }

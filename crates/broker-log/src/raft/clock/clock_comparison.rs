@@ -10,6 +10,7 @@ use std::time::Duration;
 use disk::{Bug, planted};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use raft_rules::Quorum;
 use runtime::Clock;
 
 use super::group_clock::{UNKNOWN, WRONG_MS};
@@ -29,7 +30,7 @@ const AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// The time of the last message stands in for each unknown clock. So of two clocks that differ the earlier one counts, with which no
 /// message comes early, unless it shows a time that has passed.
 fn group_time(mut clocks: Vec<i64>, voters: usize, last_message_ms: i64) -> Option<i64> {
-    if clocks.len() <= voters / 2 {
+    if !Quorum::of(voters).is_met_by(clocks.len()) {
         return None;
     }
     clocks.sort_unstable();
@@ -90,7 +91,7 @@ async fn compare(replica: &RaftReplica, origins: &mut BTreeMap<u64, i64>) {
         let Some(unix_ms) = reply.filter(|_| took <= ROUND_TRIP_MAX) else { continue };
         origins.insert(node, clock.origin_of(unix_ms, asked + took / 2));
         replied += 1;
-        if replied > voters.len() / 2 {
+        if Quorum::of(voters.len()).is_met_by(replied) {
             settle(replica, origins, voters.len());
         }
     }

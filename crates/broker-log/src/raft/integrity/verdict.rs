@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_rules::Quorum;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{Digest, TableId};
@@ -108,7 +109,7 @@ pub(in crate::raft) fn judge(
     voters: usize,
     waited: Waited,
 ) -> Option<Verdict> {
-    let is_majority = |count: usize| count * 2 > voters;
+    let is_majority = |count: usize| Quorum::of(voters).is_met_by(count);
     let mut reports = vec![(node, own)];
     for (other, answer) in answers {
         if let Answer::Report(report) = answer {
@@ -158,10 +159,11 @@ pub(in crate::raft) fn judge_standby(
         Answer::NotYet | Answer::Passed | Answer::Abstains => None,
     });
     let support = |of: &Report| reports.clone().filter(|(_, other)| of.is_confirmed_by(other)).count();
-    if support(own) * 2 > voters {
+    let quorum = Quorum::of(voters);
+    if quorum.is_met_by(support(own)) {
         return Some(Verdict::Agrees);
     }
-    if let Some((node, best)) = reports.clone().find(|(_, report)| support(report) * 2 > voters) {
+    if let Some((node, best)) = reports.clone().find(|(_, report)| quorum.is_met_by(support(report))) {
         return Some(Verdict::Differs { node, parts: own.differences(best) });
     }
     (waited == Waited::Enough && support(own) == reports.count().max(1)).then_some(Verdict::Unopposed)

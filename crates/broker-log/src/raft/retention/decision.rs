@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use disk::{Bug, planted};
+use raft_rules::Quorum;
 use serde::{Deserialize, Serialize};
 use store::HeldBack;
 
@@ -71,7 +72,7 @@ impl Reports {
     }
 
     pub(in crate::raft) fn are_of_majority(&self) -> bool {
-        self.of_voters.len() > self.voters / 2
+        Quorum::of(self.voters).is_met_by(self.of_voters.len())
     }
 
     pub(in crate::raft) fn are_of_all(&self) -> bool {
@@ -192,7 +193,8 @@ impl Reports {
 
     /// Whether a majority of the voters has the log from this position on.
     pub(super) fn majority_holds(&self, start: u64) -> bool {
-        self.of_voters.iter().filter(|report| report.held.start <= start).count() > self.voters / 2
+        let holders = self.of_voters.iter().filter(|report| report.held.start <= start);
+        Quorum::of(self.voters).is_met_by(holders.count())
     }
 
     /// The first position from which the members that have answered hold the log without a gap, up to this replica's own part.
@@ -223,9 +225,7 @@ impl Reports {
 
 /// Returns the highest of these positions that more than half of so many voters reach; 0 if there are too few.
 fn reached_by_majority(positions: impl Iterator<Item = u64>, voters: usize) -> u64 {
-    let mut positions: Vec<u64> = positions.collect();
-    positions.sort_unstable_by(|a, b| b.cmp(a));
-    positions.get(voters / 2).copied().unwrap_or(0)
+    Quorum::of(voters).reached_by(positions).unwrap_or(0)
 }
 
 #[cfg(test)]

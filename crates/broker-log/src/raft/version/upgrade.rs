@@ -11,6 +11,7 @@ use std::time::Duration;
 use disk::{Bug, planted};
 use futures_util::future::join_all;
 use raft_log::GroupError;
+use raft_rules::Quorum;
 
 use super::migrations;
 use super::version_table::{VersionTable, version_max};
@@ -188,7 +189,7 @@ fn lowest_version(answers: &Answers, voters: &[u64]) -> Result<GroupVersion, Rep
         lowest = lowest.min(version);
         answering += usize::from(voters.contains(&node));
     }
-    if answering > voters.len() / 2 {
+    if Quorum::of(voters.len()).is_met_by(answering) {
         Ok(lowest)
     } else {
         Err(ReplicaError::NoMajorityToRaise { answering, voters: voters.len() })

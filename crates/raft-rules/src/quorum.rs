@@ -1,0 +1,49 @@
+//! What a majority is.
+
+/// The majority of a set of voters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Quorum {
+    size: usize,
+}
+
+impl Quorum {
+    /// The quorum of so many voters.
+    pub fn of(voters: usize) -> Self {
+        Self { size: voters / 2 + 1 }
+    }
+
+    /// The fewest voters that are a majority.
+    pub fn size(self) -> usize {
+        self.size
+    }
+
+    /// Whether so many voters are a majority.
+    pub fn is_met_by(self, voters: usize) -> bool {
+        voters >= self.size
+    }
+
+    /// The highest value that a majority reaches, given one value for each voter that has one.
+    pub fn reached_by<T: Ord>(self, values: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut values = Vec::from_iter(values);
+        values.sort_unstable();
+        values.into_iter().nth_back(self.size - 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_of_the_voters_are_no_majority() {
+        assert_eq!([0, 1, 2, 3, 4, 5].map(|voters| Quorum::of(voters).size()), [1, 1, 2, 2, 3, 3]);
+        assert!(Quorum::of(4).is_met_by(3) && !Quorum::of(4).is_met_by(2));
+    }
+
+    #[test]
+    fn a_voter_without_a_value_reaches_none() {
+        assert_eq!(Quorum::of(3).reached_by([7, 1, 9]), Some(7));
+        assert_eq!(Quorum::of(3).reached_by([7, 9]), Some(7));
+        assert_eq!(Quorum::of(3).reached_by([9]), None);
+    }
+}
