@@ -447,6 +447,7 @@ fn log_code(error: &LogError) -> ResponseCode {
     match error {
         LogError::NotLeader { .. }
         | LogError::FenceTimeout
+        | LogError::Overloaded
         | LogError::DiskFull
         | LogError::FollowerFull { .. }
         | LogError::Stopping => ResponseCode::ServiceNotAvailable,

@@ -340,6 +340,7 @@ impl BrokerParts {
         mapping_file.write(&topics);
         let topic_writer = TopicWriter {
             mapping_file,
+            creations: log::Creations::default(),
             table: Arc::clone(&topics),
             offsets: Arc::clone(&offsets),
             log: Arc::clone(&log),
@@ -349,6 +350,7 @@ impl BrokerParts {
             runtime: runtime.clone(),
         };
         let group_writer = GroupWriter {
+            creations: log::Creations::default(),
             table: Arc::clone(&groups),
             log: Arc::clone(&log),
             config: Arc::clone(&config),

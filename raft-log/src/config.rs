@@ -69,6 +69,11 @@ pub struct RaftLogConfig {
     pub waiting_max: usize,
     /// The most bytes that wait to be appended. Default 64 MiB.
     pub waiting_bytes_max: usize,
+    /// How long a proposal waits to be appended, if its ticket [is awaited](crate::Ticket::is_awaited). Default one minute.
+    pub wait_max: Duration,
+    /// Lets system commands that wait share an entry. Each begins with the same head of so many bytes, and the entry has that head
+    /// once. By default each command is an entry of its own.
+    pub command_head_bytes: Option<usize>,
     /// The pause between two scrubs of the whole log. Default one hour.
     pub scrub_interval: Duration,
     /// How fast the scrub reads. Default 4 MiB a second.
@@ -151,6 +156,8 @@ impl RaftLogConfig {
             proposal_bytes_max: PROPOSAL_BYTES_DEFAULT,
             waiting_max: 20_000,
             waiting_bytes_max: 64 * 1024 * 1024,
+            wait_max: Duration::from_secs(60),
+            command_head_bytes: None,
             scrub_bytes_per_second: 4 << 20,
             scrub_interval: Duration::from_secs(3600),
             prefix_end: 0,

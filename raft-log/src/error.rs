@@ -248,6 +248,9 @@ pub enum ProposeError {
     /// It was not appended: the queue of proposals is full.
     #[error("too many proposals are pending")]
     Busy,
+    /// It was not appended: it would not have been committed while its proposer waits.
+    #[error("the proposal has waited too long")]
+    Late,
     /// It was not appended: it is larger than an entry may be.
     #[error("{bytes} bytes are more than an entry may hold ({bytes_max})")]
     TooLarge {

@@ -1,5 +1,7 @@
 //! How the log's owner proposes records and system commands.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
 
 use crate::raft_log::RaftLog;
@@ -30,17 +32,23 @@ impl RaftLog {
         self.submit_queued();
     }
 
-    /// Proposes one system command, an entry of its own.
+    /// Proposes one system command.
     pub fn propose_system(&self, command: &[u8], ticket: Box<dyn Ticket>) {
-        let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };
-        self.batcher.propose(EntryKind::System, proposal);
+        self.queue_system(None, command, ticket);
         self.submit_queued();
     }
 
-    /// The same for a command that is valid only in this term.
-    pub fn propose_system_in(&self, term: u64, command: &[u8], ticket: Box<dyn Ticket>) {
+    /// Proposes a system command as [`queue`](Self::queue) proposes records. With a `term`, the command is valid only in that term.
+    pub fn queue_system(&self, term: Option<u64>, command: &[u8], ticket: Box<dyn Ticket>) {
         let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };
-        self.batcher.propose_in(term, EntryKind::System, proposal);
-        self.submit_queued();
+        match term {
+            Some(term) => self.batcher.propose_in(term, EntryKind::System, proposal),
+            None => self.batcher.propose(EntryKind::System, proposal),
+        }
+    }
+
+    /// How long a majority has lately needed to commit an entry of this node.
+    pub fn commit_time(&self) -> Duration {
+        self.batcher.commit_time()
     }
 }

@@ -14,7 +14,7 @@ use runtime::watch;
 
 use crate::config::RaftLogConfig;
 use crate::consensus::async_runtime::spawn;
-use crate::consensus::batcher::{Batcher, Limits};
+use crate::consensus::batcher::Batcher;
 use crate::consensus::flush_callbacks::FlushCallbacks;
 use crate::consensus::group_changes::GroupChanges;
 use crate::consensus::leader_watch::LeaderWatch;
@@ -24,6 +24,7 @@ use crate::consensus::metrics::{describe_change, heard, translate};
 use crate::consensus::pacemaker;
 use crate::consensus::peer_client::PeerClients;
 use crate::consensus::peer_server;
+use crate::consensus::proposal_queue::Limits;
 use crate::consensus::role_watch::RoleWatch;
 use crate::consensus::sink::{ApplySink, Restore};
 use crate::consensus::state_machine::StateMachine;
@@ -338,6 +339,8 @@ fn limits(config: &RaftLogConfig) -> Limits {
         proposal_bytes_max: config.proposal_bytes_max,
         waiting_max: config.waiting_max,
         waiting_bytes_max: config.waiting_bytes_max,
+        wait_max: config.wait_max,
+        command_head_bytes: config.command_head_bytes,
     }
 }
 
@@ -386,6 +389,7 @@ async fn watch_over(
             tracing::warn!("{change}");
         }
         batcher.set_term(status.ready.then_some(status.term), status.leader);
+        batcher.refuse_late();
         match replica.eligibility.catch_up(status.committed) {
             Ok(false) => {}
             Ok(true) => tracing::info!("this node has caught up with the group and votes again"),

@@ -68,6 +68,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "error",
             "owner",
             "broker_log",
+            "creations",
             "local",
             "raft",
             "opening",

@@ -12,7 +12,7 @@ use super::table::{Group, GroupChange, GroupTable};
 use crate::config::LiveConfig;
 use crate::consumer_offset::OffsetChange;
 use crate::error::BrokerError;
-use crate::log::{BrokerLog, Leadership, change, delete_with_notes, stamp_now};
+use crate::log::{BrokerLog, Creations, Leadership, change, delete_with_notes, stamp_now};
 use crate::state::{Change, Stamp};
 
 /// The most pairs of a group and a forbidden topic.
@@ -54,6 +54,7 @@ fn altered(known: Option<Attributes>, changes: Attributes) -> Attributes {
 pub(crate) struct GroupWriter {
     pub(crate) table: Arc<GroupTable>,
     pub(crate) log: Arc<dyn BrokerLog>,
+    pub(crate) creations: Creations,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) runtime: Runtime,
 }
@@ -98,11 +99,10 @@ impl GroupWriter {
         if configs.is_empty() {
             return Ok(());
         }
-        Ok(change(
-            &*self.log,
-            &[GroupChange::Create { configs, stamp: self.stamp(), limit: Some(self.table.limit()) }.into()],
-        )
-        .await?)
+        let names = configs.iter().map(|config| config.group_name.clone()).collect();
+        let limit = Some(self.table.limit());
+        let changes = || vec![GroupChange::Create { configs, stamp: self.stamp(), limit }.into()];
+        Ok(self.creations.create(&*self.log, names, changes).await?)
     }
 
     /// A group of the table, or a light one.

@@ -16,6 +16,7 @@ use protocol::header::{
 };
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, ResponseCode, light, properties};
+use remoting::Reservation;
 use runtime::of_process;
 use store::{LightMessage, LightQueue, StoreError};
 use tokio::sync::Notify;
@@ -39,6 +40,8 @@ pub(crate) const TAGS: &str = "exp";
 const RESPONSE_BYTES: usize = 4 << 20;
 /// The pause before a session is read again whose messages could not be read or stored as a dead letter, or are being deleted.
 const RETRY_MS: i64 = 1_000;
+/// How long a receive waits for room on a congested connection, even if it does not wait for messages.
+const ROOM_WITHIN: Duration = Duration::from_secs(1);
 
 /// A receive that passed its checks.
 pub(super) struct Receive {
@@ -64,6 +67,7 @@ pub(super) enum Received {
     Messages {
         at_ms: i64,
         messages: Vec<Outgoing>,
+        room: Option<Reservation>,
     },
     /// There are messages, and the receive takes none.
     Available,
@@ -110,9 +114,9 @@ pub(super) fn notify(service: &Arc<LiteService>, request: Request, reply: Reply)
 }
 
 fn answer_pop(receive: &Receive, reply: Reply, received: Received) {
-    let (pop_time, messages) = match received {
-        Received::Messages { at_ms, messages } => (at_ms, messages),
-        Received::Available => (0, Vec::new()),
+    let (pop_time, messages, _room) = match received {
+        Received::Messages { at_ms, messages, room } => (at_ms, messages, room),
+        Received::Available => (0, Vec::new(), None),
         Received::Nothing => {
             return reply.answer(Ok(RemotingCommand::response(ResponseCode::PollingTimeout)));
         }
@@ -352,6 +356,14 @@ impl LiteService {
                 }
             }
         }
+        let bytes = outgoing.iter().flatten().map(|message| message.record.len()).sum();
+        let mut room = receive.caller.channel().reserve(bytes);
+        let deadline = receive.deadline.max(self.table().now().at + ROOM_WITHIN);
+        if let Some(room) = room.as_mut().filter(|room| room.must_wait())
+            && tokio::time::timeout_at(deadline.into(), room.until_due()).await.is_err()
+        {
+            return Ok(Some(Received::Nothing));
+        }
         if sessions.is_empty() || receive.caller.is_gone() {
             return fault.map_or(Ok(None), Err);
         }
@@ -399,7 +411,7 @@ impl LiteService {
             (messages.len() as u64, bytes as u64),
             false,
         );
-        Ok(Some(Received::Messages { at_ms, messages }))
+        Ok(Some(Received::Messages { at_ms, messages, room }))
     }
 
     /// Reads the first messages of the sessions, until a response is full.

@@ -107,7 +107,7 @@ impl LiteService {
             let OrderedMessage { offset, position, count, .. } = *message;
             messages.push(Outgoing { record, offset, position, count });
         }
-        Ok((!messages.is_empty()).then_some(Received::Messages { at_ms, messages }))
+        Ok((!messages.is_empty()).then_some(Received::Messages { at_ms, messages, room: None }))
     }
 
     /// Hides a message for the receive's invisible time at least. Returns whether the consumer still holds it.

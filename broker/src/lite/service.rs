@@ -7,7 +7,6 @@ use std::time::Duration;
 use daemon::Tasks;
 use protocol::{RequestCode, perm};
 use runtime::Pool;
-use tokio::sync::{mpsc, oneshot};
 
 use super::change::Bound;
 use super::dispatch::Consumer;
@@ -20,7 +19,7 @@ use crate::consumer_group::{Group, LiteGroup, require_light_queues};
 use crate::consumer_offset::OffsetTable;
 use crate::error::BrokerError;
 use crate::feature::Features;
-use crate::log::{self, LogError, OnApplied, UnknownCause};
+use crate::log::{self, LogError, OnApplied};
 use crate::message::{MessageWriter, SendBack};
 use crate::pop::InFlight;
 use crate::request::{Access, Reply, Request, Row, Run};
@@ -28,9 +27,6 @@ use crate::state::Change;
 use crate::stats::Stats;
 use crate::topic::TopicTable;
 
-/// The most changes that wait for a group's log, and the most bytes of them in one entry.
-const WAITING_MAX: usize = 50_000;
-const ENTRY_BYTES: usize = 128 << 10;
 /// The most clients of one group that a leader keeps track of.
 const CONSUMERS_MAX: usize = 100_000;
 /// The most bytes of all sessions. A Raft snapshot has them, and the ends of the light queues, within its limit.
@@ -66,19 +62,13 @@ pub(crate) struct LiteService {
     pub(super) parts: LiteParts,
     /// The number of receives that wait.
     pub(super) waiting: AtomicUsize,
-    proposals: mpsc::Sender<(Change, OnApplied)>,
 }
 
 impl LiteService {
     /// Starts the background tasks, which end with `tasks`.
     pub(crate) fn start(parts: LiteParts, tasks: &Tasks) -> Arc<Self> {
-        let (proposals, waiting) = mpsc::channel(WAITING_MAX);
-        let service = Arc::new(Self { parts, waiting: AtomicUsize::new(0), proposals });
+        let service = Arc::new(Self { parts, waiting: AtomicUsize::new(0) });
         service.parts.feature.service.get_or_init(|| Arc::downgrade(&service));
-        tasks.until_stopped(
-            "changes of lite groups",
-            propose_together(Arc::clone(&service.parts.writer.log), waiting),
-        );
         tasks.until_stopped(
             "invisible times of lite groups",
             fire_timers(Arc::clone(&service.parts.feature.table)),
@@ -200,21 +190,14 @@ impl LiteService {
         Ok(consumer)
     }
 
-    /// Makes a change. In a Raft group, those that wait for the entry before them share the next one.
+    /// Makes a change.
     pub(super) fn propose(&self, change: Change, done: OnApplied) {
-        let log = &self.parts.writer.log;
-        if !log.has_peers() {
-            log.propose(&[change], done);
-        } else if let Err(refused) = self.proposals.try_send((change, done)) {
-            refused.into_inner().1(Err(LogError::Busy));
-        }
+        self.parts.writer.log.propose(&[change], done);
     }
 
-    /// The same, and waits until the change is in force here.
+    /// Makes a change, and waits until it is in force here.
     pub(super) async fn change(&self, change: Change) -> Result<(), LogError> {
-        let (sender, receiver) = oneshot::channel();
-        self.propose(change, Box::new(move |outcome| drop(sender.send(outcome))));
-        receiver.await.unwrap_or(Err(LogError::Unknown(UnknownCause::Interrupted)))
+        log::change(&*self.parts.writer.log, &[change]).await
     }
 }
 
@@ -228,21 +211,6 @@ pub(super) const TABLE_FULL: BrokerError = BrokerError::TableFull {
     what: "bytes of subscriptions and offsets of lite groups; delete unused groups, or let lite topics expire",
     max: TABLE_BYTES_MAX,
 };
-
-async fn propose_together(log: Arc<dyn log::BrokerLog>, mut waiting: mpsc::Receiver<(Change, OnApplied)>) {
-    while let Some(first) = waiting.recv().await {
-        let (mut changes, mut callbacks, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let mut next = Some(first);
-        while let Some((change, done)) = next {
-            bytes += change.bytes.len();
-            changes.push(change);
-            callbacks.push(done);
-            next = if bytes < ENTRY_BYTES { waiting.try_recv().ok() } else { None };
-        }
-        let outcome = log::change(&*log, &changes).await;
-        remoting::write_batching::of(|| callbacks.into_iter().for_each(|done| done(outcome.clone())));
-    }
-}
 
 /// Offers the sessions whose messages may be visible again.
 async fn fire_timers(table: Arc<LiteTable>) {

@@ -10,6 +10,7 @@ use store::ReadResult;
 
 use super::backlog_reads::{Delayed, QueueRead};
 use super::pull::{Pull, Puller};
+use crate::request::Responder;
 use crate::request::{Reply, signed, unsigned};
 
 /// Where a group reads by default. Source: RocketMQ `MixAll.MASTER_ID`.
@@ -59,7 +60,7 @@ impl Puller {
         let is_backlog = self.is_backlog(&pull, &read);
         let pulled = Pulled { code, header, remark: read.status.name(), messages: read.slices, bytes };
         if !is_backlog || reads.budget().try_take(bytes) {
-            return pull.reply.answer(Ok(pulled));
+            return self.answer_in_turn(pull.reply, pulled);
         }
         let pace = reads.pace(&self.parts.store, pull.topic.name(), pull.queue, offsets);
         let delayed = Delayed { caller: pull.reply.caller().clone(), bytes, deadline: pull.hold_until, pace };
@@ -68,6 +69,19 @@ impl Puller {
             reads.wait(&pull.group.config.group_name, delayed).await;
             pull.reply.answer(Ok(pulled));
         }));
+    }
+
+    /// Answers at once, unless the connection is congested.
+    fn answer_in_turn(&self, reply: Responder<Pulled>, pulled: Pulled) {
+        match reply.caller().channel().reserve(pulled.bytes) {
+            Some(mut room) if room.must_wait() => {
+                self.parts.tasks.spawn(of_process(async move {
+                    room.until_due().await;
+                    reply.answer(Ok(pulled));
+                }));
+            }
+            _ => reply.answer(Ok(pulled)),
+        }
     }
 
     fn is_backlog(&self, pull: &Pull, read: &ReadResult) -> bool {

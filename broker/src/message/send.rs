@@ -109,6 +109,7 @@ pub(crate) struct Prepared {
     stored_in: Arc<ConsumeQueue>,
     message_type: MessageType,
     began: Instant,
+    is_oneway: bool,
     /// Whether a repeated send gets the place of the first one. All network threads contend for each read of the configuration.
     pub(super) is_mergeable: bool,
 }
@@ -211,7 +212,8 @@ impl Sender {
         let stored_in = self.writer.store.queue(stored_topic, stored_queue).map_err(BrokerError::from)?;
         let message_type = message.properties.message_type();
         let is_mergeable = config.broker.merge_repeated_sends;
-        Ok(Prepared { encoded, stored_in, message_type, began: message.began, is_mergeable })
+        let is_oneway = message.request.is_none_or(|request| request.command.is_oneway());
+        Ok(Prepared { encoded, stored_in, message_type, began: message.began, is_oneway, is_mergeable })
     }
 
     /// Passes messages to the log. `done` gets their outcome on a thread of the log, so it must not block. If that is
@@ -221,11 +223,12 @@ impl Sender {
         prepared: Prepared,
         done: impl FnOnce(&Arc<Self>, Result<SentMessage, LogError>) -> Option<OnAppended> + Send + 'static,
     ) {
-        let Prepared { encoded, stored_in, message_type, began, .. } = prepared;
+        let Prepared { encoded, stored_in, message_type, began, is_oneway, .. } = prepared;
         let Encoded { topic, queue, due_ms, records, dead_letter_of, .. } = encoded;
         // Orderly consumers return a failed message with a send, and so do the others when their send-back has failed.
         let is_returned = dead_letter_of.is_some() || topic::is_retry(topic.name());
         let admission = if is_returned { Admission::Delivery } else { Admission::Send };
+        let is_awaited = !is_oneway && !is_returned;
         let (sender, bytes) = (Arc::clone(self), records.len() as u64);
         let done = on_appended_or_late(move |outcome| {
             let outcome = outcome.map(|put| {
@@ -241,7 +244,7 @@ impl Sender {
             done(&sender, outcome)
         });
         // The property WAIT=false is no choice of the application: Spring's older starters set it on every message by mistake.
-        self.writer.append(Append { queue: stored_in, records, wait: true, admission, done });
+        self.writer.append(Append { queue: stored_in, records, wait: true, is_awaited, admission, done });
     }
 
     fn encode(&self, config: &Config, message: &IncomingMessage<'_>) -> Result<Encoded, NotSent> {

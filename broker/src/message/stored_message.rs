@@ -120,7 +120,7 @@ impl MessageWriter {
     ) -> Result<(), BrokerError> {
         let records = self.build(std::slice::from_ref(message))?;
         let queue = self.store.queue(message.topic, u32::try_from(message.queue_id).unwrap_or(0))?;
-        self.append(Append { queue, records, wait, admission, done });
+        self.append(Append { queue, records, wait, is_awaited: false, admission, done });
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use disk::{Bug, planted};
 use progress::Holder;
+use remoting::Reservation;
 use runtime::{Pool, Runtime, of_process};
 use store::MessageStore;
 
@@ -114,6 +115,8 @@ pub(crate) struct Pop {
     pub(super) began: Instant,
     /// Whether it has waited for the budget for bulk reads.
     pub(super) has_turn: bool,
+    /// The room on its connection, if it has waited for that.
+    pub(super) room: Option<Reservation>,
 }
 
 impl Pop {
@@ -205,6 +208,8 @@ impl Popper {
 
     /// Looks for messages. If there are none, returns the pop with the time until which it may wait.
     fn find_for(self: &Arc<Self>, mut pop: Pop) -> Looked {
+        // A pop that does not answer now must not keep other responses waiting.
+        let room = pop.room.take();
         // Topic and group may have changed by now. If the topic is gone the pop waits, because a new one of that name may be
         // created.
         let Some(topic) = self.topic(pop.topic.name()) else {
@@ -243,7 +248,7 @@ impl Popper {
             Ok(Some((popped, changes))) => {
                 // The message that may have woken it is available to the others.
                 self.parts.waiting.wake_group(pop.topic.name(), pop.group_name());
-                self.answer_when_logged(pop.reply, popped, &changes);
+                self.answer_when_logged(pop.reply, popped, &changes, room);
                 return Looked::IsServed;
             }
             Err(error) => return pop.served(Err(error)),
@@ -255,11 +260,12 @@ impl Popper {
             Err(error) => return pop.served(Err(error)),
         };
         if found.count > 0 {
-            if pop.has_turn || !found.is_backlog() || self.parts.backlog_reads.budget().try_take(found.bytes)
-            {
-                self.hand_over(pop, found, now_ms);
-            } else {
-                self.start_in_turn(pop, found);
+            match room.or_else(|| pop.reply.caller().channel().reserve(found.bytes)) {
+                Some(room) if room.must_wait() => self.start_with_room(pop, found, room),
+                room if self.is_within_budget(&pop, &found) => {
+                    self.hand_over(Pop { room, ..pop }, found, now_ms);
+                }
+                _ => self.start_in_turn(pop, found),
             }
             return Looked::IsServed;
         }
@@ -289,6 +295,25 @@ impl Popper {
             left.iter().for_each(|(queue, record)| self.parts.waiting.pass_on(&pop, *queue, record));
         }
         Looked::Holds(pop, until)
+    }
+
+    fn is_within_budget(&self, pop: &Pop, found: &Found) -> bool {
+        pop.has_turn || !found.is_backlog() || self.parts.backlog_reads.budget().try_take(found.bytes)
+    }
+
+    /// Runs a pop again when its congested connection has room. It keeps no message meanwhile, so no invisible time passes.
+    fn start_with_room(self: &Arc<Self>, pop: Pop, found: Found, mut room: Reservation) {
+        drop(found);
+        // A consumer on another connection can have the messages at once.
+        self.parts.waiting.wake_group(pop.topic.name(), pop.group_name());
+        let there = Arc::clone(self);
+        self.parts.tasks.spawn(of_process(async move {
+            let deadline = pop.deadline.max(pop.began + BUSY_MAX);
+            match tokio::time::timeout_at(deadline.into(), room.until_due()).await {
+                Ok(()) => there.start(Pop { room: Some(room), ..pop }),
+                Err(_) => pop.reply.answer(Ok(Popped::None)),
+            }
+        }));
     }
 
     /// Runs a pop again when the budget for bulk reads allows it. It keeps no message meanwhile, so no invisible time passes.
@@ -349,7 +374,7 @@ impl Popper {
             delivered.withhold_others(&pop.tags);
         }
         if delivered.messages.is_empty() {
-            return self.answer_when_logged(pop.reply, Popped::None, &changes);
+            return self.answer_when_logged(pop.reply, Popped::None, &changes, None);
         }
         let who = (pop.topic.counted_as(), pop.group.counted_as());
         self.parts.stats.count_got(
@@ -359,16 +384,22 @@ impl Popper {
             false,
         );
         self.note_attempt(&pop, &delivered);
-        self.answer_when_logged(pop.reply, Popped::Messages(delivered), &changes);
+        self.answer_when_logged(pop.reply, Popped::Messages(delivered), &changes, pop.room);
     }
 
-    fn answer_when_logged(&self, reply: Responder<Popped>, popped: Popped, changes: &[Change]) {
+    fn answer_when_logged(
+        &self,
+        reply: Responder<Popped>,
+        popped: Popped,
+        changes: &[Change],
+        room: Option<Reservation>,
+    ) {
         if changes.is_empty() || planted(Bug::OrderUnlogged) {
             return reply.answer(Ok(popped));
         }
-        let done = Box::new(move |outcome: Result<(), LogError>| match outcome {
-            Ok(()) => reply.answer(Ok(popped)),
-            Err(error) => reply.answer(Err(error.into())),
+        let done = Box::new(move |outcome: Result<(), LogError>| {
+            reply.answer(outcome.map(|()| popped).map_err(Into::into));
+            drop(room);
         });
         self.parts.log.propose(changes, done);
     }

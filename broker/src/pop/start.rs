@@ -108,6 +108,7 @@ impl Popper {
             deadline: began + hold,
             began,
             has_turn: false,
+            room: None,
         });
     }
 

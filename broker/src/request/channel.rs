@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use protocol::RemotingCommand;
-use remoting::{Connection, RemotingError};
+use remoting::{Connection, RemotingError, Reservation};
 
 /// A client is congested while more bytes than this wait for it. Its connection refuses requests at twice as many.
 const CONGESTED_BYTES: usize = 16 << 20;
@@ -57,6 +57,11 @@ pub trait ClientChannel: Send + Sync + Debug {
     /// Whether the client reads so slowly that further requests may soon be dropped.
     fn is_congested(&self) -> bool {
         false
+    }
+
+    /// Reserves room for a response of this size. An endpoint with a flow control of its own needs none.
+    fn reserve(&self, _bytes: usize) -> Option<Reservation> {
+        None
     }
 
     /// Sends a request; `done` receives the answer.
@@ -108,6 +113,10 @@ impl ClientChannel for Connection {
 
     fn is_congested(&self) -> bool {
         self.queued_bytes() > CONGESTED_BYTES
+    }
+
+    fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        (bytes > 0).then(|| self.reserve(bytes))
     }
 
     fn ask(&self, command: RemotingCommand, within: Duration, done: OnAnswered) {

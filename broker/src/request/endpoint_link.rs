@@ -291,6 +291,10 @@ impl ClientChannel for LinkedClient {
         self.is_closed.store(true, Relaxed);
     }
 
+    fn reserve(&self, bytes: usize) -> Option<remoting::Reservation> {
+        ClientChannel::reserve(&*self.connection, bytes)
+    }
+
     fn send_oneway(&self, command: RemotingCommand) -> Result<(), RemotingError> {
         self.connection.oneway(self.addressed(command))
     }

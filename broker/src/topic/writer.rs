@@ -17,7 +17,7 @@ use crate::config::LiveConfig;
 use crate::config::queue_mapping::{self, MappingError, QueueMapping};
 use crate::consumer_offset::{OffsetChange, OffsetTable};
 use crate::error::BrokerError;
-use crate::log::{BrokerLog, change, fence, stamp_now};
+use crate::log::{BrokerLog, Creations, change, fence, stamp_now};
 use crate::request::signed;
 use crate::state::{Change, Stamp, TableId};
 
@@ -34,6 +34,7 @@ pub(crate) struct TopicWriter {
     pub(crate) table: Arc<TopicTable>,
     pub(crate) offsets: Arc<OffsetTable>,
     pub(crate) log: Arc<dyn BrokerLog>,
+    pub(crate) creations: Creations,
     pub(crate) store: Arc<MessageStore>,
     pub(crate) registration: Arc<RegistrationBarrier>,
     pub(crate) mapping_file: Arc<MappingFile>,
@@ -188,11 +189,14 @@ impl TopicWriter {
             return Ok(());
         }
         configs.iter().try_for_each(|config| self.check_not_light(&config.topic_name))?;
-        let mut changes = self.remains_of(&configs);
-        changes.push(
-            TopicChange::Create { configs, stamp: self.stamp(), limit: Some(self.table.limit()) }.into(),
-        );
-        change(&*self.log, &changes).await?;
+        let names = configs.iter().map(|config| config.topic_name.clone()).collect();
+        let changes = || {
+            let mut changes = self.remains_of(&configs);
+            let limit = Some(self.table.limit());
+            changes.push(TopicChange::Create { configs, stamp: self.stamp(), limit }.into());
+            changes
+        };
+        self.creations.create(&*self.log, names, changes).await?;
         self.registration.register().await;
         Ok(())
     }

@@ -86,6 +86,8 @@ pub struct Append {
     pub records: BytesMut,
     /// Whether the producer's answer waits for the disk and the slave, where the configuration asks for that.
     pub wait: bool,
+    /// Whether a producer waits for the outcome. A Raft group then refuses messages that it cannot acknowledge in time.
+    pub is_awaited: bool,
     /// How full the disk may be.
     pub admission: Admission,
     /// Receives the outcome.
@@ -214,7 +216,13 @@ impl dyn BrokerLog {
 pub async fn change(log: &dyn BrokerLog, changes: &[Change]) -> Result<(), LogError> {
     let (sender, receiver) = oneshot::channel();
     log.propose(changes, Box::new(move |outcome| drop(sender.send(outcome))));
-    match tokio::time::timeout(CHANGED_WITHIN, receiver).await {
+    wait_for_change(receiver).await
+}
+
+pub(crate) async fn wait_for_change(
+    outcome: oneshot::Receiver<Result<(), LogError>>,
+) -> Result<(), LogError> {
+    match tokio::time::timeout(CHANGED_WITHIN, outcome).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(LogError::Unknown(UnknownCause::Interrupted)),
         Err(_) => Err(LogError::Unknown(UnknownCause::CommitTimeout)),

@@ -38,6 +38,12 @@ pub enum LogError {
     /// Too many requests wait already.
     #[error("[OVERLOAD]system busy, start flow control for a while")]
     Busy,
+    /// A send has waited too long for its entry.
+    #[error(
+        "the message was not stored, because it would not have been acknowledged in time: the broker is overloaded, or its disks are \
+         slow. Send it again"
+    )]
+    Overloaded,
     /// The disk accepts no more messages.
     #[error(
         "the disk is full: messages are refused until space is freed. The limit is diskSpaceWarningLevelRatio"

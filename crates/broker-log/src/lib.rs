@@ -5,6 +5,7 @@
 //! asks the log for what it needs to know: who leads, what an offset that is not here means, whether something was kept.
 
 mod broker_log;
+mod creations;
 mod error;
 mod group_version;
 mod leadership;
@@ -20,6 +21,7 @@ pub use broker_log::{
     Append, Appended, BrokerLog, FENCED_WITHIN, MissingOffset, OnAppended, OnApplied, Registration, change,
     delete_with_notes, fence, on_appended, on_appended_or_late, outcome_of, stamp_now,
 };
+pub use creations::Creations;
 pub use error::{LogError, OperationError, ReplicaError, UnknownCause};
 pub use group_version::GroupVersion;
 pub use leadership::Leadership;

@@ -7,6 +7,7 @@
 mod addresses;
 mod call;
 mod number;
+mod reservation;
 mod writing;
 
 use std::any::Any;
@@ -33,6 +34,8 @@ use crate::write_batching;
 pub use call::Call;
 use call::CallState;
 pub use number::connection_number;
+pub use reservation::Reservation;
+use reservation::Reservations;
 pub(crate) use writing::Flush;
 use writing::Writing;
 
@@ -101,6 +104,7 @@ pub struct Connection {
     this: Weak<Self>,
     outgoing: Mutex<Outgoing>,
     writing: Mutex<Writing>,
+    reservations: Reservations,
     calls: Mutex<Calls>,
     /// Whether a call was ever made, so that most connections never lock the table.
     called: AtomicBool,
@@ -154,6 +158,7 @@ impl Connection {
                 in_write_batch: false,
                 waker: None,
             }),
+            reservations: Reservations::default(),
             calls: Mutex::new(calls),
             called: AtomicBool::new(false),
             serialize_type: AtomicU8::new(0),

@@ -20,7 +20,7 @@ mod server;
 pub mod write_batching;
 
 pub use client::{ClientConfig, RemotingClient};
-pub use connection::{Call, Connection, connection_number};
+pub use connection::{Call, Connection, Reservation, connection_number};
 pub use error::RemotingError;
 pub use handler::{Handler, NoRequests};
 pub use limits::{ConnectionLimits, FRAME_BYTES_PER_SECOND};

@@ -1,8 +1,8 @@
+//! Turns proposals into entries.
+//!
 //! Always true: nothing is submitted before this leader has applied the first entry of its term. A proposal enters the log only in
-//! the term in which it was made. The queue is bounded in number and bytes, and system commands take no more than half of the
-//! bytes, so that large tables never crowd out records.
+//! the term in which it was made.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -16,32 +16,24 @@ use tokio::sync::Notify;
 use crate::bulk::Commit;
 use crate::config::PROPOSAL_BYTES_DEFAULT;
 use crate::consensus::pipeline::{InFlight, Load, Pipeline};
+use crate::consensus::proposal_queue::{Limits, ProposalQueue};
 use crate::consensus::tail_claims::TailClaims;
 use crate::consensus::types::{LeaderId, RaftHandle, Respond, Types};
 use crate::error::ProposeError;
 use crate::membership::replica::Replica;
-use crate::storage::batch::{Batch, Proposal, ProposedBatch};
+use crate::storage::batch::{Proposal, ProposedBatch};
 use crate::storage::entry_header::EntryKind;
 
 /// tokio rounds a timeout up to its next tick, and then the wait for that tick.
 const TIMER_LATENESS: Duration = Duration::from_millis(1);
 
-/// The limits of a batcher.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
-    pub(crate) in_flight_max: usize,
-    pub(crate) records_max: u32,
-    pub(crate) bytes_max: usize,
-    pub(crate) proposal_bytes_max: usize,
-    pub(crate) waiting_max: usize,
-    pub(crate) waiting_bytes_max: usize,
-}
-
 /// The queue of proposals.
 #[derive(Debug)]
 pub(crate) struct Batcher {
     limits: Limits,
-    queue: Mutex<Queue>,
+    queue: Mutex<ProposalQueue>,
+    /// How long a majority has lately needed to commit an entry.
+    commit_time: Mutex<Duration>,
     /// The term in which this node may propose; 0 when it may not.
     term: AtomicU64,
     /// The leader's node plus one; 0 when unknown.
@@ -50,90 +42,6 @@ pub(crate) struct Batcher {
     wake: Notify,
     tail_claims: TailClaims,
     replica: Arc<Replica>,
-}
-
-#[derive(Debug, Default)]
-struct Queue {
-    /// Each with the time of its arrival.
-    items: VecDeque<(EntryKind, Proposal, Instant)>,
-    bytes: usize,
-    /// System commands among the items.
-    commands: usize,
-    command_bytes: usize,
-    /// The load when the task began to wait for a batch that is worth submitting; `None` while it does not wait for proposals.
-    wanted: Option<Load>,
-    /// Whether a proposal has found the queue empty since the last `is_awaited`.
-    was_empty: bool,
-}
-
-impl Queue {
-    /// Whether to submit a batch beside this load. Each entry costs all replicas the same system calls and wake-ups, whatever its
-    /// size. So a batch that is smaller than the load waits for more proposals, or until the load falls. A command does not wait for that.
-    fn is_worth_a_batch(&self, load: Load, limits: &Limits) -> bool {
-        load.entries < limits.in_flight_max
-            && (self.items.len() >= load.proposals.max(1)
-                || self.items.len() >= limits.records_max as usize
-                || self.bytes >= limits.bytes_max
-                || self.commands > 0)
-    }
-
-    fn push(&mut self, kind: EntryKind, proposal: Proposal, now: Instant) {
-        let bytes = proposal.records.len();
-        self.bytes += bytes;
-        if kind == EntryKind::System {
-            self.commands += 1;
-            self.command_bytes += bytes;
-        }
-        self.was_empty |= self.items.is_empty();
-        self.items.push_back((kind, proposal, now));
-    }
-
-    /// Whether the queue has no room for this many bytes.
-    fn is_full(&self, kind: EntryKind, bytes: usize, limits: &Limits) -> bool {
-        let is_command = kind == EntryKind::System;
-        self.items.len() >= limits.waiting_max
-            || self.bytes + bytes > limits.waiting_bytes_max
-            || (is_command && self.command_bytes + bytes > limits.waiting_bytes_max / 2)
-    }
-
-    /// Whether the task waits for the batch that is there now. True only once for each time that it waits.
-    fn is_awaited(&mut self, limits: &Limits, now: Instant) -> bool {
-        let was_empty = std::mem::take(&mut self.was_empty);
-        // The first proposal has the task set its timer. A later one may come before that timer, which counts milliseconds.
-        let is_due = |falls_at: Instant| was_empty || now >= falls_at;
-        let is_awaited = self
-            .wanted
-            .is_some_and(|load| self.is_worth_a_batch(load, limits) || load.falls_at.is_some_and(is_due));
-        if is_awaited {
-            self.wanted = None;
-        }
-        is_awaited
-    }
-
-    /// Takes the next entry's proposals.
-    fn take(&mut self, limits: &Limits) -> Option<(EntryKind, Batch)> {
-        let (kind, first, _) = self.items.pop_front()?;
-        let (mut bytes, mut records) = (first.records.len(), first.count);
-        let mut batch =
-            Batch { proposals: Vec::with_capacity(self.items.len().min(limits.records_max as usize) + 1) };
-        batch.proposals.push(first);
-        while kind == EntryKind::Records
-            && let Some((EntryKind::Records, next, _)) = self.items.front()
-            && bytes + next.records.len() <= limits.bytes_max
-            && records.saturating_add(next.count) <= limits.records_max
-        {
-            let Some((_, next, _)) = self.items.pop_front() else { break };
-            bytes += next.records.len();
-            records += next.count;
-            batch.proposals.push(next);
-        }
-        self.bytes -= bytes;
-        if kind == EntryKind::System {
-            self.commands -= 1;
-            self.command_bytes -= bytes;
-        }
-        Some((kind, batch))
-    }
 }
 
 /// The batches of one term that are in flight. Those of an old term may take long to end, and must not count in the next one.
@@ -147,7 +55,8 @@ impl Batcher {
     pub(crate) fn new(limits: Limits, replica: Arc<Replica>) -> Self {
         Self {
             limits,
-            queue: Mutex::default(),
+            queue: Mutex::new(ProposalQueue::new(limits)),
+            commit_time: Mutex::default(),
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
@@ -174,7 +83,20 @@ impl Batcher {
 
     /// Whether the queue is empty.
     pub(crate) fn is_drained(&self) -> bool {
-        self.queue.lock().items.is_empty()
+        self.queue.lock().len() == 0
+    }
+
+    /// How long a majority has lately needed to commit an entry of this node.
+    pub(crate) fn commit_time(&self) -> Duration {
+        *self.commit_time.lock()
+    }
+
+    /// Refuses the records that have waited too long. Called before each batch, and with each heartbeat.
+    pub(crate) fn refuse_late(&self) {
+        // An entry waits for one sync or for two, depending on the moment of its write.
+        let commit_time = self.commit_time() * 2;
+        let late = self.queue.lock().take_late(self.replica.runtime.now(), commit_time);
+        late.into_iter().for_each(|proposal| proposal.ticket.done(Err(ProposeError::Late)));
     }
 
     /// Queues a proposal; its ticket gets every outcome, a refusal included. The caller must then call `submit_queued`.
@@ -239,7 +161,7 @@ impl Batcher {
         // When the term changes, `run` refuses the queue under this lock, so no proposal of an old term gets in between.
         let refused = if self.term.load(Ordering::Acquire) != term && !planted(Bug::ProposalOutlivesTerm) {
             Some(self.not_leader())
-        } else if queue.is_full(kind, proposal.records.len(), &self.limits) {
+        } else if queue.is_full(kind, proposal.records.len()) {
             Some(ProposeError::Busy)
         } else {
             None
@@ -254,7 +176,7 @@ impl Batcher {
     /// Wakes the task if it waits for the proposals that are queued now.
     pub(crate) fn submit_queued(&self) {
         let now = self.replica.runtime.now();
-        let is_awaited = self.queue.lock().is_awaited(&self.limits, now);
+        let is_awaited = self.queue.lock().is_awaited(now);
         if is_awaited {
             self.wake.notify_one();
         }
@@ -300,16 +222,19 @@ impl Batcher {
     /// Takes the next batch, up to the limits. If it is not worth an entry yet, `submit_queued` wakes the task when it is.
     fn take_batch(&self, load: Load) -> Option<ProposedBatch> {
         // No more proposals come after a stop.
-        let load =
-            if self.is_stopping.load(Ordering::Acquire) { Load { proposals: 0, ..load } } else { load };
+        let load = if self.is_stopping.load(Ordering::Acquire) {
+            Load { proposals: 0, commands: 0, ..load }
+        } else {
+            load
+        };
+        self.refuse_late();
         let mut queue = self.queue.lock();
-        if !queue.is_worth_a_batch(load, &self.limits) {
+        if !queue.is_worth_a_batch(load) {
             queue.wanted = Some(load);
             return None;
         }
         queue.wanted = None;
-        let &(.., arrived) = queue.items.front()?;
-        let (kind, batch) = queue.take(&self.limits)?;
+        let (kind, batch, arrived) = queue.take()?;
         drop(queue);
         self.replica.log.stages.queue.add(self.replica.runtime.now() - arrived);
         Some(ProposedBatch::new(kind, batch))
@@ -319,7 +244,8 @@ impl Batcher {
         let entry = {
             let proposals = &batch.cell.lock().batch.proposals;
             let bytes = proposals.iter().map(|proposal| proposal.records.len()).sum();
-            InFlight { submitted: self.replica.runtime.now(), proposals: proposals.len(), bytes }
+            let is_command = batch.kind == EntryKind::System;
+            InFlight { submitted: self.replica.runtime.now(), proposals: proposals.len(), bytes, is_command }
         };
         flight.pipeline.lock().submit(entry);
         let leader = LeaderId { term: flight.term, node_id: self.replica.node };
@@ -336,12 +262,8 @@ impl Batcher {
     }
 
     fn refuse_all(&self, reason: &ProposeError) {
-        let items = {
-            let mut queue = self.queue.lock();
-            (queue.bytes, queue.commands, queue.command_bytes) = (0, 0, 0);
-            std::mem::take(&mut queue.items)
-        };
-        for (_, proposal, _) in items {
+        let waiting = self.queue.lock().take_all();
+        for proposal in waiting {
             proposal.ticket.done(Err(reason.clone()));
         }
     }
@@ -389,7 +311,9 @@ impl Drop for Answer {
         if !self.is_given {
             self.batch.refuse(&ProposeError::Stopping);
         }
-        self.pipeline.lock().end_oldest(self.batcher.replica.runtime.now());
+        let mut pipeline = self.pipeline.lock();
+        pipeline.end_oldest(self.batcher.replica.runtime.now());
+        *self.batcher.commit_time.lock() = pipeline.commit_time();
         self.batcher.wake.notify_one();
     }
 }
@@ -401,85 +325,10 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
+    use crate::consensus::proposal_queue::tests::LIMITS;
     use crate::membership::vote_eligibility::Past;
     use crate::storage::batch::{Placed, Ticket};
     use crate::test_replica::TestReplica;
-
-    const LIMITS: Limits = Limits {
-        in_flight_max: 4,
-        records_max: 8,
-        bytes_max: 100,
-        proposal_bytes_max: 100,
-        waiting_max: 100,
-        waiting_bytes_max: 1000,
-    };
-
-    struct Ignoring;
-
-    impl Ticket for Ignoring {
-        fn as_any(&mut self) -> &mut dyn Any {
-            self
-        }
-
-        fn done(self: Box<Self>, _outcome: Result<Placed, ProposeError>) {}
-    }
-
-    fn load(proposals: usize) -> Load {
-        Load { proposals, ..Load::default() }
-    }
-
-    fn queue_of(count: usize, bytes: usize, kind: EntryKind) -> Queue {
-        let mut queue = Queue::default();
-        for _ in 0..count {
-            let proposal =
-                Proposal { records: BytesMut::zeroed(bytes), count: 1, ticket: Box::new(Ignoring) };
-            queue.push(kind, proposal, Instant::now());
-        }
-        queue
-    }
-
-    #[test]
-    fn a_proposal_does_not_wait_when_nothing_is_in_flight() {
-        assert!(queue_of(1, 1, EntryKind::Records).is_worth_a_batch(load(0), &LIMITS));
-        assert!(!queue_of(0, 1, EntryKind::Records).is_worth_a_batch(load(0), &LIMITS));
-    }
-
-    #[test]
-    fn a_batch_smaller_than_what_is_in_flight_waits_for_more() {
-        assert!(!queue_of(2, 1, EntryKind::Records).is_worth_a_batch(load(3), &LIMITS));
-        assert!(queue_of(3, 1, EntryKind::Records).is_worth_a_batch(load(3), &LIMITS));
-    }
-
-    #[test]
-    fn a_full_batch_and_a_command_do_not_wait() {
-        assert!(queue_of(8, 1, EntryKind::Records).is_worth_a_batch(load(1000), &LIMITS));
-        assert!(queue_of(2, 50, EntryKind::Records).is_worth_a_batch(load(1000), &LIMITS));
-        assert!(queue_of(1, 1, EntryKind::System).is_worth_a_batch(load(1000), &LIMITS));
-    }
-
-    #[test]
-    fn the_task_is_woken_by_the_proposal_that_makes_a_batch_worth_taking_and_by_no_other() {
-        let mut queue = queue_of(1, 1, EntryKind::Records);
-        queue.wanted = Some(load(3));
-        let proposal = || Proposal { records: BytesMut::zeroed(1), count: 1, ticket: Box::new(Ignoring) };
-        let mut woken = Vec::new();
-        for _ in 0..3 {
-            queue.push(EntryKind::Records, proposal(), Instant::now());
-            woken.push(queue.is_awaited(&LIMITS, Instant::now()));
-        }
-        assert_eq!(woken, [false, true, false]);
-    }
-
-    #[test]
-    fn proposals_that_are_queued_together_have_the_task_set_its_timer_once() {
-        let now = Instant::now();
-        let wanted = Some(Load { falls_at: Some(now + Duration::from_secs(1)), ..load(5) });
-        let mut queue = Queue { wanted, ..queue_of(2, 1, EntryKind::Records) };
-        assert!(queue.is_awaited(&LIMITS, now));
-        queue.wanted = wanted;
-        queue.push(EntryKind::Records, proposal(1).0, now);
-        assert!(!queue.is_awaited(&LIMITS, now));
-    }
 
     /// A ticket that sends its outcome to the test.
     struct Reporting(std::sync::mpsc::Sender<Result<(), ProposeError>>);
@@ -538,20 +387,5 @@ mod tests {
         };
         let taken = |kind| (0..20).take_while(|_| propose(kind)).count();
         assert_eq!((taken(EntryKind::System), taken(EntryKind::Records)), (5, 5));
-    }
-
-    #[test]
-    fn what_is_taken_is_counted_out_again() {
-        let mut queue = queue_of(2, 50, EntryKind::Records);
-        queue.push(
-            EntryKind::System,
-            Proposal { records: BytesMut::zeroed(7), count: 1, ticket: Box::new(Ignoring) },
-            Instant::now(),
-        );
-        let (kind, first) = queue.take(&LIMITS).unwrap();
-        assert_eq!((kind, first.proposals.len(), queue.bytes, queue.commands), (EntryKind::Records, 2, 7, 1));
-        let (kind, second) = queue.take(&LIMITS).unwrap();
-        assert_eq!((kind, second.proposals.len(), queue.bytes, queue.commands), (EntryKind::System, 1, 0, 0));
-        assert!(queue.take(&LIMITS).is_none());
     }
 }

@@ -20,6 +20,7 @@ pub(crate) mod pacemaker;
 pub(crate) mod peer_client;
 pub(crate) mod peer_server;
 mod pipeline;
+pub(crate) mod proposal_queue;
 pub(crate) mod role_watch;
 pub(crate) mod sink;
 pub(crate) mod state_machine;

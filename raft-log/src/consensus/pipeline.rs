@@ -21,6 +21,10 @@ pub(super) struct Pipeline {
     entries: VecDeque<InFlight>,
     /// A moving average of the time from an entry's submission to its end.
     latency: Duration,
+    /// That time of two recent entries, of which the second was submitted after the end of the first.
+    samples: [Duration; 2],
+    /// When the second of them ended.
+    sampled: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -28,6 +32,7 @@ pub(super) struct InFlight {
     pub(super) submitted: Instant,
     pub(super) proposals: usize,
     pub(super) bytes: usize,
+    pub(super) is_command: bool,
 }
 
 /// The entries that count.
@@ -35,6 +40,8 @@ pub(super) struct InFlight {
 pub(super) struct Load {
     pub(super) entries: usize,
     pub(super) proposals: usize,
+    /// The system commands among the proposals.
+    pub(super) commands: usize,
     /// When the oldest of them stops counting, if that needs no commit.
     pub(super) falls_at: Option<Instant>,
 }
@@ -46,9 +53,18 @@ impl Pipeline {
 
     /// Notes that the oldest entry was committed or refused.
     pub(super) fn end_oldest(&mut self, now: Instant) {
-        if let Some(entry) = self.entries.pop_front() {
-            self.latency = (self.latency * 7 + (now - entry.submitted)) / 8;
+        let Some(entry) = self.entries.pop_front() else { return };
+        let took = now - entry.submitted;
+        self.latency = (self.latency * 7 + took) / 8;
+        if self.sampled.is_none_or(|sampled| entry.submitted >= sampled) {
+            self.samples = [self.samples[1], took];
+            self.sampled = Some(now);
         }
+    }
+
+    /// How long commits take. One stall of the disks does not count, however many entries it has delayed.
+    pub(super) fn commit_time(&self) -> Duration {
+        self.samples[0].min(self.samples[1])
     }
 
     /// Whether a large entry is in flight, which no entry may follow. The consensus thread checks, writes and applies the entries
@@ -72,6 +88,7 @@ impl Pipeline {
         Load {
             entries: counted.clone().count(),
             proposals: counted.clone().map(|entry| entry.proposals).sum(),
+            commands: counted.clone().filter(|entry| entry.is_command).map(|entry| entry.proposals).sum(),
             falls_at: counted.next().filter(|_| is_open).map(|oldest| oldest.submitted + cost),
         }
     }
@@ -85,8 +102,9 @@ mod tests {
 
     fn pipeline(entries: usize, submitted: Instant) -> Pipeline {
         Pipeline {
-            entries: vec![InFlight { submitted, proposals: 5, bytes: 1 }; entries].into(),
+            entries: vec![InFlight { submitted, proposals: 5, bytes: 1, is_command: false }; entries].into(),
             latency: MS * 18,
+            ..Pipeline::default()
         }
     }
 
@@ -94,8 +112,24 @@ mod tests {
     fn an_entry_holds_the_next_one_back_for_its_cost_and_not_for_the_round_trip() {
         let start = Instant::now();
         let load = |ms| pipeline(1, start).load(start + MS * ms, MS * 10, 100);
-        assert_eq!(load(1), Load { entries: 1, proposals: 5, falls_at: Some(start + MS * 2) });
+        assert_eq!(load(1), Load { entries: 1, proposals: 5, commands: 0, falls_at: Some(start + MS * 2) });
         assert_eq!(load(2), Load::default());
+    }
+
+    #[test]
+    fn commits_are_slow_after_two_slow_rounds_and_not_after_one_stall() {
+        let start = Instant::now();
+        let mut pipeline = pipeline(4, start);
+        (0..4).for_each(|_| pipeline.end_oldest(start + MS * 2_000));
+        assert_eq!(pipeline.commit_time(), Duration::ZERO);
+        pipeline.submit(InFlight {
+            submitted: start + MS * 2_000,
+            proposals: 1,
+            bytes: 1,
+            is_command: false,
+        });
+        pipeline.end_oldest(start + MS * 2_500);
+        assert_eq!(pipeline.commit_time(), MS * 500);
     }
 
     #[test]
@@ -103,7 +137,7 @@ mod tests {
         let now = Instant::now();
         let mut pipeline = Pipeline::default();
         for (bytes, is_large) in [(5 << 20, false), (6 << 20, true)] {
-            pipeline.submit(InFlight { submitted: now, proposals: 1, bytes });
+            pipeline.submit(InFlight { submitted: now, proposals: 1, bytes, is_command: false });
             assert_eq!(pipeline.has_large_entry(), is_large);
         }
         for is_left in [true, false] {
@@ -119,7 +153,7 @@ mod tests {
             [(2, 13, 0, 100), (ENTRIES_MAX, 5, 10, 100), (2, 5, 10, 2), (2, 36, 10, 100)]
         {
             let load = pipeline(entries, start).load(start + MS * age_ms, MS * round_trip_ms, bytes_max);
-            assert_eq!(load, Load { entries, proposals: entries * 5, falls_at: None });
+            assert_eq!(load, Load { entries, proposals: entries * 5, commands: 0, falls_at: None });
         }
     }
 }

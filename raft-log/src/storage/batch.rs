@@ -17,6 +17,10 @@ use crate::storage::entry_header::{EntryId, EntryKind};
 pub trait Ticket: Send + 'static {
     /// Gives the stamper access to the owner's ticket, where it reads and leaves data (queue handle, queue offset).
     fn as_any(&mut self) -> &mut dyn Any;
+    /// Whether the proposer waits for the outcome for a limited time, and can repeat a proposal that is [late](ProposeError::Late).
+    fn is_awaited(&self) -> bool {
+        false
+    }
     /// Called exactly once with the outcome.
     fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>);
 }

@@ -218,7 +218,7 @@ impl LocalLog {
 
 impl BrokerLog for LocalLog {
     fn append(&self, append: Append) {
-        let Append { queue, records, wait, admission, done } = append;
+        let Append { queue, records, wait, admission, done, .. } = append;
         if let HaRole::Slave(_) = self.role {
             return done.appended(Err(LogError::NotLeader { leader: None }));
         }

@@ -10,7 +10,7 @@ use config::{Identity, LiveConfig, RaftPeer, number_of};
 use disk::{Bug, Reserve, Segments, planted};
 use parking_lot::{Mutex, RwLock};
 use raft_log::{RaftLog, Role, Waiting};
-use remoting::event_loop_tick::AtEnd;
+use remoting::event_loop_tick::{self, AtEnd};
 use runtime::{Runtime, watch};
 use store::{Admission, MessageStore};
 use store_dir::OwnedStore;
@@ -39,7 +39,7 @@ pub struct RaftReplica {
     pub(super) peers: Vec<RaftPeer>,
     pub(super) directory: Arc<OwnedStore>,
     pub(super) log: Arc<RaftLog>,
-    /// Submits the sends of a network thread's tick.
+    /// Submits the proposals of a network thread's tick.
     pub(super) submit_at_end: AtEnd,
     pub(super) store: Arc<MessageStore>,
     pub(super) state: Arc<LeaderState>,
@@ -136,6 +136,14 @@ impl RaftReplica {
     /// Changes that address. The group learns of it with the next announcement.
     pub fn set_address(&self, address: SocketAddr) {
         *self.address.write() = address;
+    }
+
+    /// Has the queued proposals submitted. Those that have arrived together share an entry: woken at once, the log's thread would
+    /// give the first one its own.
+    pub(super) fn submit_queued(&self) {
+        if !event_loop_tick::at_end(&self.submit_at_end) {
+            self.log.submit_queued();
+        }
     }
 
     /// The store that the log is read through.

@@ -9,7 +9,6 @@ use disk::{Bug, planted};
 use futures_util::future::BoxFuture;
 use protocol::body::HARuntimeInfo;
 use raft_log::{Freshness, Placed, ProposeError, Ticket};
-use remoting::event_loop_tick;
 use runtime::watch;
 
 use super::appending::stamper;
@@ -49,6 +48,7 @@ impl From<ProposeError> for LogError {
             // The caller gets the leader's address from the leadership, which knows the one for clients.
             ProposeError::NotLeader { .. } => Self::NotLeader { leader: None },
             ProposeError::Busy => Self::Busy,
+            ProposeError::Late => Self::Overloaded,
             ProposeError::TooLarge { bytes, bytes_max } => {
                 Self::TooLarge { bytes, bytes_max: bytes_max as u64 }
             }
@@ -182,10 +182,7 @@ impl BrokerLog for RaftReplica {
             return self.log.propose_to_free_space(proposal);
         }
         self.log.queue(proposal);
-        // Sends that have arrived together share an entry. Woken at once, the log's thread would give the first one its own.
-        if !event_loop_tick::at_end(&self.submit_at_end) {
-            self.log.submit_queued();
-        }
+        self.submit_queued();
     }
 
     fn propose(&self, changes: &[Change], done: OnApplied) {
@@ -197,10 +194,11 @@ impl BrokerLog for RaftReplica {
         {
             return done(Err(error));
         }
-        self.log.propose_system(&encode_changes(changes), Box::new(ChangeTicket(done)));
+        self.log.queue_system(None, &encode_changes(changes), Box::new(ChangeTicket(done)));
+        self.submit_queued();
     }
 
-    /// Proposes an entry of its own. For why this is no read index see docs/adr/0003-reads-go-through-the-log.md.
+    /// Proposes a change, which may be empty. For why this is no read index see docs/adr/0003-reads-go-through-the-log.md.
     fn fence(&self, done: OnApplied) {
         if planted(Bug::UncheckedRead) {
             return done(Ok(()));

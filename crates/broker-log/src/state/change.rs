@@ -12,6 +12,8 @@ use crate::GroupVersion;
 
 /// The version of this format. A reader refuses every other one, because it could not apply it.
 const FORMAT_VERSION: u8 = 1;
+/// Encoded changes can follow others without these first bytes.
+pub(crate) const VERSION_BYTES: usize = size_of_val(&FORMAT_VERSION);
 const HEAD_BYTES: usize = 1 + 4;
 
 /// One change of one table.

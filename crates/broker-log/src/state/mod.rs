@@ -19,7 +19,7 @@ mod text;
 mod version;
 
 pub use change::{Change, StateError};
-pub(crate) use change::{decode_changes, encode_changes};
+pub(crate) use change::{VERSION_BYTES, decode_changes, encode_changes};
 pub(crate) use copies::{CopiedTables, Extent, FrozenDigest, FrozenTables};
 pub use cut::cut;
 pub(crate) use cut::entries;

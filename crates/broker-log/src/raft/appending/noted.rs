@@ -84,6 +84,7 @@ impl RaftReplica {
         let command = encode_changes(&changes);
         let (applier, failed) = (Arc::clone(&self.applier), Arc::clone(failed));
         let ticket = NotedTicket { applier, changes, failed, done };
-        self.log.propose_system_in(term, &command, Box::new(ticket));
+        self.log.queue_system(Some(term), &command, Box::new(ticket));
+        self.submit_queued();
     }
 }

@@ -24,6 +24,7 @@ pub(in crate::raft) struct PutTicket {
     queue: Arc<ConsumeQueue>,
     /// Whether the messages come from a producer. They then commit no transaction.
     is_send: bool,
+    is_awaited: bool,
     queue_offset: u64,
     physical_offsets: SmallVec<[u64; 1]>,
     in_flight: Arc<InFlight>,
@@ -51,6 +52,7 @@ pub(in crate::raft) fn proposal(
     let ticket = PutTicket {
         queue: append.queue,
         is_send: matches!(append.admission, Admission::Send),
+        is_awaited: append.is_awaited,
         queue_offset: 0,
         physical_offsets: SmallVec::new(),
         in_flight: Arc::clone(in_flight),
@@ -86,6 +88,10 @@ fn record_bytes(bytes: &[u8]) -> Option<usize> {
 impl Ticket for PutTicket {
     fn as_any(&mut self) -> &mut dyn Any {
         self
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.is_awaited
     }
 
     fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {

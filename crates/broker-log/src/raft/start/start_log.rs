@@ -16,6 +16,7 @@ use runtime::Runtime;
 use store::{MessageStore, Record, SPACER};
 use store_dir::{Facts, mark};
 
+use crate::raft::appending::in_flight::APPENDED_WITHIN;
 use crate::raft::appending::size_limits::proposal_bytes_max;
 use crate::raft::appending::stamper::QueueStamper;
 use crate::raft::applying::apply::{Applier, Sink};
@@ -25,6 +26,7 @@ use crate::raft::identity::name_server_answers::first_witness;
 use crate::raft::keys::{log_name, members};
 use crate::raft::retention::log_start::LogStart;
 use crate::raft::version::version_table::version_max;
+use crate::state::VERSION_BYTES;
 use crate::{OperationError, ReplicaError};
 
 /// How often an opening is repeated after a repair that has fetched nothing, as for a classic store's record that no member has.
@@ -245,6 +247,8 @@ impl<'a> LogParts<'a> {
             bulk_budget: Arc::clone(&self.bulk_budget),
             is_record: Some(is_record),
             proposal_bytes_max: proposal_bytes_max(self.segments.segment_bytes()),
+            wait_max: APPENDED_WITHIN,
+            command_head_bytes: Some(VERSION_BYTES),
             version_max: version_max(keys).0,
             flush_interval: self.config.store.flush_interval.duration(),
             scrub_bytes_per_second: keys.scrub_bytes_per_second
