@@ -36,11 +36,9 @@ impl RaftLog {
         committed.map(|id| id.index) <= self.replica.applied.index()
     }
 
-    /// The term of the vote on this node's disk. This node has helped to elect no leader of a later term.
-    pub async fn saved_term(&self) -> u64 {
-        // A vote that is being saved holds its lock until the disk has it.
-        let log = self.replica.log.clone();
-        self.replica.runtime.blocking(move || log.vote().map_or(0, |vote| vote.term)).await
+    /// The term of this node's last vote. This node has helped to elect no leader of a later term.
+    pub fn vote_term(&self) -> u64 {
+        self.replica.log.vote().map_or(0, |vote| vote.term)
     }
 
     /// Sets what answers the other members, once.

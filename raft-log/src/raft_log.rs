@@ -322,6 +322,7 @@ impl RaftLog {
     pub fn transfer_leader(&self, to: u64, timeout: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             if to != self.replica.node {
+                self.replica.await_transfer();
                 self.host.run(self.changes.clone().transfer_leader(to)).await??;
             }
             self.wait_until(timeout, |status| status.leader == Some(to)).await

@@ -39,6 +39,11 @@ impl RaftLog {
                 replica.log.save_purged()?;
                 // If the purge did not succeed, a start still begins to read further below.
                 let drop_to = drop_to.min(replica.log.manifest().first_position);
+                let applied = replica.applied.position();
+                assert!(
+                    drop_to <= applied,
+                    "a deletion up to {drop_to} would pass the applied entries, which end at {applied}"
+                );
                 let dropped = replica.log.segments().drop_before(drop_to).map_err(LogError::from)?;
                 replica.snapshots.drop_boundaries(drop_to)?;
                 Ok::<_, LogError>(dropped)

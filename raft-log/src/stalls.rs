@@ -10,7 +10,14 @@ use crate::raft_log::RaftLog;
 impl RaftLog {
     /// How long the log has been held up, as by a disk that hangs. Meanwhile it cannot learn who leads.
     pub fn held_up_for(&self) -> Duration {
-        self.replica.stalls.held_up_for(self.replica.runtime.now())
+        let now = self.replica.runtime.now();
+        let by_vote = self.replica.vote_sync_began.lock().map_or(Duration::ZERO, |began| now - began);
+        self.replica.stalls.held_up_for(now).max(by_vote)
+    }
+
+    /// How long a sync of this node takes at present, up to a few seconds.
+    pub fn sync_time(&self) -> Duration {
+        self.replica.sync_time()
     }
 
     /// How the log's syncs go now.

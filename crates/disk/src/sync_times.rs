@@ -25,6 +25,8 @@ pub struct SyncPace {
     /// How long the latest syncs took together, as far back as each took a hundred times as long as usual. One that hangs counts while it
     /// runs.
     pub slow_for: Duration,
+    /// How long the last sync took.
+    pub last: Duration,
 }
 
 /// The times of one log's syncs.
@@ -32,6 +34,7 @@ pub struct SyncPace {
 pub(crate) struct SyncTimes {
     /// Follows fast syncs at once and slower ones little by little.
     usual: Option<Duration>,
+    last: Duration,
     /// Since when the next sync is waited for.
     wanted_since: Option<Instant>,
     /// The bytes of the sync that runs.
@@ -61,6 +64,7 @@ impl SyncTimes {
     pub(crate) fn ended(&mut self, now: Instant) {
         let Some(since) = self.wanted_since.take() else { return };
         let took = now.saturating_duration_since(since);
+        self.last = took;
         let slow_before = self.slow_before(since);
         if slow_before >= USUAL_AFTER {
             (self.usual, self.slow) = (Some(took), None);
@@ -81,7 +85,7 @@ impl SyncTimes {
         let since = self.wanted_since.unwrap_or(now);
         let runs_for = now.saturating_duration_since(since);
         let slow = if self.is_slow(runs_for) { runs_for } else { Duration::ZERO };
-        SyncPace { runs_for, slow_for: self.slow_before(since) + slow }
+        SyncPace { runs_for, slow_for: self.slow_before(since) + slow, last: self.last }
     }
 
     /// Whether the last sync was not slow, and the usual one is quick.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::clock::{Clock, SimulatedClock, SystemClock};
 use crate::grid::Grid;
 use crate::wake::Wake;
-use crate::work::{Work, Worker};
+use crate::work::{Work, Worker, wait_for_delay};
 
 /// The grid of all servers in this process.
 static GRID: LazyLock<Grid> = LazyLock::new(|| Grid::new(SystemClock.now()));
@@ -142,6 +142,14 @@ impl Runtime {
                 Err(_) => std::future::pending().await,
             },
         }
+    }
+
+    /// Runs [`blocking`](Self::blocking) work that syncs a file. In a simulation it takes as long as a [delayed step](Self::delay_steps).
+    pub async fn syncing<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        if let Some(simulation) = &self.simulation {
+            wait_for_delay(&simulation.step_delay_ms).await;
+        }
+        self.blocking(work).await
     }
 }
 

@@ -147,6 +147,20 @@ fn drive(mut work: impl Work, wake: &Wake, is_stopping: &AtomicBool, clock: &dyn
 /// How often a delayed step checks whether its delay is over.
 const DELAY_PART_MS: u64 = 100;
 
+/// Waits as long as a test puts steps off, and looks now and then whether it still does.
+pub(crate) async fn wait_for_delay(delay_ms: &AtomicU64) {
+    let mut waited_ms = 0;
+    loop {
+        let delay_ms = delay_ms.load(Ordering::SeqCst);
+        if waited_ms >= delay_ms {
+            return;
+        }
+        let part_ms = (delay_ms - waited_ms).min(DELAY_PART_MS);
+        tokio::time::sleep(Duration::from_millis(part_ms)).await;
+        waited_ms += part_ms;
+    }
+}
+
 /// Work that shares one thread with everything else in a simulation.
 struct SimulatedWork {
     name: String,
@@ -166,7 +180,7 @@ impl std::fmt::Debug for SimulatedWork {
 impl SimulatedWork {
     async fn drive(self: Arc<Self>, wake: Wake, clock: Arc<dyn Clock>) {
         loop {
-            self.wait_for_turn().await;
+            wait_for_delay(&self.delay_ms).await;
             wake.begin_step();
             match self.step(clock.now()) {
                 Next::Now => tokio::task::yield_now().await,
@@ -180,20 +194,6 @@ impl SimulatedWork {
                     }
                 }
             }
-        }
-    }
-
-    /// Waits as long as a test puts steps off, and looks now and then whether it still does.
-    async fn wait_for_turn(&self) {
-        let mut waited_ms = 0;
-        loop {
-            let delay_ms = self.delay_ms.load(Ordering::SeqCst);
-            if waited_ms >= delay_ms {
-                return;
-            }
-            let part_ms = (delay_ms - waited_ms).min(DELAY_PART_MS);
-            tokio::time::sleep(Duration::from_millis(part_ms)).await;
-            waited_ms += part_ms;
         }
     }
 

@@ -31,6 +31,7 @@ use crate::storage::entry_header::EntryId;
 use crate::storage::log::Log;
 use crate::storage::recovery_checkpoints::CHECKPOINT_INTERVAL_BYTES;
 use crate::storage::stamper::Stamper;
+use crate::storage::vote::Vote;
 
 /// How many bytes one request to a follower carries; a single larger entry goes alone.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
@@ -146,8 +147,23 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
-        let vote = (*vote).into();
-        self.once_there_is_room(|| self.log.save_vote(vote)).await
+        let vote = Vote::from(*vote);
+        let last_term = self.log.vote().map_or(0, |last| last.term);
+        assert!(vote.term >= last_term, "the vote for {vote} would take back one of term {last_term}");
+        if !self.log.intend_vote(vote) {
+            return self.fail(self.log.save_vote(vote));
+        }
+        let replica = &self.replica;
+        let _wait = replica.disk_waits.begin();
+        *replica.vote_sync_began.lock() = Some(replica.runtime.now());
+        // On another thread, so that this one goes on to refuse pre-votes and to answer greetings.
+        let log = self.log.clone();
+        let saved = replica.runtime.syncing(move || log.save_vote(vote)).await;
+        *replica.vote_sync_began.lock() = None;
+        match saved {
+            Err(error) if error.is_full() => self.once_there_is_room(|| self.log.save_vote(vote)).await,
+            saved => self.fail(saved),
+        }
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -183,6 +199,11 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let last = last.map(EntryId::from);
+        let applied = self.replica.applied.index();
+        assert!(
+            last.map(|last| last.index) >= applied || self.log.committed().map(|id| id.index) >= applied,
+            "a cut after {last:?} would remove applied entries, up to {applied:?}"
+        );
         self.once_there_is_room(|| self.log.truncate_after(last)).await
     }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -39,8 +39,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a heartbeat. The next one waits for its answer.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long a voter may take: it syncs its vote.
-const VOTE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a call keeps the shared connection from other calls.
+const TURN_MAX: Duration = Duration::from_millis(1500);
+/// How long a voter may take: it syncs its vote. A candidate loses nothing by this wait, because it goes on asking for pre-votes.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type BoxStream<'a, T> = Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
@@ -173,7 +175,10 @@ impl PeerClient {
     /// Calls over the shared control connection.
     async fn control(&self, request: &Control, option: &RPCOption) -> Result<Controlled, RPCError<Types>> {
         let bytes = codec::encode("request", request).map_err(|error| network_error(error.to_string()))?;
-        let call = call_over(&self.control, self.peer.connect(Channel::Control), &bytes, option.hard_ttl());
+        let is_vote = matches!(request, Control::Vote(_) | Control::TransferVote { .. });
+        let timeout = if is_vote { VOTE_TIMEOUT } else { TURN_MAX }.max(option.hard_ttl());
+        let connect = self.peer.connect(Channel::Control);
+        let call = call_over(&self.control, connect, &bytes, option.hard_ttl(), timeout);
         let answer = call.await.map_err(|error| self.peer.unreachable(&error))?;
         match &answer {
             Controlled::Vote { vote, .. }
@@ -215,32 +220,48 @@ impl PeerClient {
     }
 }
 
-/// Calls over a shared connection. One that broke since its last use is replaced once. It is kept for the next call, but not
-/// while an answer is still to come, which the next caller would take for its own. A request that has waited
-/// `wait_max` for its turn is not sent: it would hold up those of later elections.
+/// Calls over a shared connection. That is kept for the next call, but not while an answer is still to come, which the next caller
+/// would take for its own. A request that has waited `wait_max` for its turn is not sent: it would hold up those of later elections.
 async fn call_over(
     shared: &Mutex<Option<Connection>>,
     connect: impl Future<Output = Result<Connection, CallError>>,
     bytes: &[u8],
     wait_max: Duration,
+    timeout: Duration,
 ) -> Result<Controlled, CallError> {
-    let mut shared = tokio::time::timeout(wait_max, shared.lock()).await.map_err(|_| CallError::TimedOut)?;
-    // Connecting has timeouts of its own: with TLS it takes three round trips.
-    let timeout = wait_max.max(VOTE_TIMEOUT);
-    if let Some(mut connection) = shared.take() {
+    let mut turn = tokio::time::timeout(wait_max, shared.lock()).await.map_err(|_| CallError::TimedOut)?;
+    let mut calling = pin!(call_or_connect(turn.take(), connect, bytes, timeout));
+    if let Ok(called) = tokio::time::timeout(wait_max.max(TURN_MAX), &mut calling).await {
+        let (connection, answer) = called?;
+        *turn = Some(connection);
+        return Ok(answer);
+    }
+    drop(turn);
+    let (connection, answer) = calling.await?;
+    if let Ok(mut free) = shared.try_lock() {
+        free.get_or_insert(connection);
+    }
+    Ok(answer)
+}
+
+/// Calls over the kept connection. One that broke since its last use is replaced once.
+async fn call_or_connect(
+    kept: Option<Connection>,
+    connect: impl Future<Output = Result<Connection, CallError>>,
+    bytes: &[u8],
+    timeout: Duration,
+) -> Result<(Connection, Controlled), CallError> {
+    if let Some(mut connection) = kept {
         match within(timeout, call(&mut connection, bytes)).await {
-            Ok(answer) => {
-                *shared = Some(connection);
-                return Ok(answer);
-            }
+            Ok(answer) => return Ok((connection, answer)),
             Err(CallError::TimedOut) => return Err(CallError::TimedOut),
             Err(_) => {}
         }
     }
+    // Connecting has timeouts of its own: with TLS it takes three round trips.
     let mut connection = connect.await?;
     let answer = within(timeout, call(&mut connection, bytes)).await?;
-    *shared = Some(connection);
-    Ok(answer)
+    Ok((connection, answer))
 }
 
 async fn call(connection: &mut Connection, bytes: &[u8]) -> Result<Controlled, CallError> {
@@ -329,7 +350,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let replica = &self.peer.replica;
-        if replica.stalls.may_have_missed_leader(replica.runtime.now()) {
+        if replica.may_have_missed_leader() {
             tracing::debug!(
                 "this node stalled; waiting for the leader's heartbeats before starting an election"
             );
@@ -458,7 +479,7 @@ mod tests {
         let shared = Mutex::new(None);
         for term in 1..=2 {
             let request = answer(term);
-            let call = call_over(&shared, connect(&address), &request, TIMEOUT);
+            let call = call_over(&shared, connect(&address), &request, TIMEOUT, TIMEOUT);
             let outcome = tokio::time::timeout(Duration::from_millis(100), call).await;
             assert!(outcome.is_err(), "{term}: the peer has not answered this, but {outcome:?} came");
         }
@@ -469,7 +490,7 @@ mod tests {
         let shared = Mutex::new(None);
         let _in_use = shared.lock().await;
         let connect = std::future::ready(Err(CallError::Unexpected));
-        let outcome = call_over(&shared, connect, &answer(1), Duration::ZERO).await;
+        let outcome = call_over(&shared, connect, &answer(1), Duration::ZERO, TIMEOUT).await;
         assert!(matches!(outcome, Err(CallError::TimedOut)), "{outcome:?}");
     }
 }

@@ -21,6 +21,7 @@ use crate::consensus::entry_chain::EntryChain;
 use crate::consensus::follower_room::{FollowerRoom, REFUSAL_DELAY, header};
 use crate::consensus::types::{LogEntry, LogId, RaftHandle, RaftVote, Types};
 use crate::error::LogError;
+use crate::membership::disk_waits::DiskWait;
 use crate::membership::greeting::judge;
 use crate::membership::greeting_limit::{ALL_MAX, GreetingLimit, NotGreeted};
 use crate::membership::replica::Replica;
@@ -141,7 +142,7 @@ async fn serve_append(connection: Connection, replica: &Replica, raft: &RaftHand
     let (requests, waiting) = mpsc::channel(REQUESTS_WAITING_MAX);
     let waiting =
         stream::unfold(waiting, |mut waiting| async { waiting.recv().await.map(|next| (next, waiting)) });
-    let unanswered = Unanswered::default();
+    let unanswered = Unanswered::new(replica);
     let reading = read_requests(reader, replica, requests, &unanswered);
     let mut answers = Box::pin(raft.stream_append(waiting));
     let answering = async {
@@ -161,31 +162,33 @@ async fn serve_append(connection: Connection, replica: &Replica, raft: &RaftHand
     ended
 }
 
-/// The bytes of the requests without an answer yet. Answers come in the order of the requests.
-struct Unanswered {
+/// The requests without an answer yet. Answers come in the order of the requests.
+struct Unanswered<'a> {
+    replica: &'a Replica,
     room: Semaphore,
-    sizes: Mutex<VecDeque<usize>>,
+    /// The bytes of each. The leader sends no further heartbeat before it has the response to the last one.
+    requests: Mutex<VecDeque<(usize, Option<DiskWait<'a>>)>>,
 }
 
-impl Default for Unanswered {
-    fn default() -> Self {
-        Self { room: Semaphore::new(BYTES_WAITING_MAX), sizes: Mutex::default() }
+impl<'a> Unanswered<'a> {
+    fn new(replica: &'a Replica) -> Self {
+        Self { replica, room: Semaphore::new(BYTES_WAITING_MAX), requests: Mutex::default() }
     }
-}
 
-impl Unanswered {
     /// Waits until there is room for a request.
-    async fn add(&self, bytes: usize) {
+    async fn add(&self, bytes: usize, has_entries: bool) {
         let bytes = bytes.min(BYTES_WAITING_MAX);
         if let Ok(room) = self.room.acquire_many(bytes as u32).await {
             room.forget();
         }
-        self.sizes.lock().push_back(bytes);
+        let mut requests = self.requests.lock();
+        let is_heartbeat = !has_entries && requests.is_empty();
+        requests.push_back((bytes, is_heartbeat.then(|| self.replica.disk_waits.begin())));
     }
 
     fn answered(&self) {
-        let bytes = self.sizes.lock().pop_front();
-        self.room.add_permits(bytes.unwrap_or(0));
+        let request = self.requests.lock().pop_front();
+        self.room.add_permits(request.map_or(0, |(bytes, _)| bytes));
     }
 }
 
@@ -208,7 +211,7 @@ async fn read_requests(
     mut reader: Reader,
     replica: &Replica,
     requests: mpsc::Sender<AppendEntriesRequest<Types>>,
-    unanswered: &Unanswered,
+    unanswered: &Unanswered<'_>,
 ) -> Result<(), CallError> {
     let (mut room, mut chain) = (FollowerRoom::default(), EntryChain::default());
     loop {
@@ -226,7 +229,7 @@ async fn read_requests(
         }
         chain.check(&replica.log, &request)?;
         room.make(replica, &request.entries).await?;
-        unanswered.add(bytes).await;
+        unanswered.add(bytes, !request.entries.is_empty()).await;
         let request = AppendEntriesRequest {
             vote: request.vote.into(),
             prev_log_id: request.previous.map(LogId::from),
@@ -288,6 +291,9 @@ async fn serve_control(
             Control::PreVote(asked) => vote(replica, raft, asked, None, false).await.map(Some),
             Control::Transfer { from_leader, to, last } => {
                 replica.leader_signs.note_transfer(from_leader.term);
+                if to != replica.node {
+                    replica.await_transfer();
+                }
                 transfer(raft, from_leader, to, last).await.map(Some)
             }
             Control::Snapshot { vote, mut snapshot, state_bytes, first_position } => {
@@ -360,7 +366,7 @@ async fn vote(
         last_log_id: request.last.map(LogId::from),
         leadership_transfer_from: transfer_from.map(RaftVote::from),
     };
-    let missed_leader = !is_real && replica.stalls.may_have_missed_leader(replica.runtime.now());
+    let missed_leader = !is_real && replica.may_have_missed_leader();
     let is_transfer = transfer_from.is_some() && transfer_from == replica.log.vote();
     let has_leader = !is_transfer && replica.holds_back_votes();
     let answer = if missed_leader || has_leader || !replica.eligibility.may_vote_for(request.last) {

@@ -91,8 +91,20 @@ impl StateMachine {
         }
     }
 
+    /// The owner cannot take an entry back.
+    fn assert_next(&self, id: EntryId) {
+        let applied = self.applied;
+        let follows = applied.is_none_or(|last| last.index + 1 == id.index && last.term <= id.term);
+        assert!(follows, "{id:?} does not follow the last applied entry, {applied:?}");
+        let committed = self.replica.log.committed();
+        assert!(Some(id) <= committed, "{id:?} is not committed: the commit index is at {committed:?}");
+        let last = self.replica.log.last();
+        assert!(Some(id) <= last, "{id:?} is not in the log, which ends with {last:?}");
+    }
+
     fn apply_one(&mut self, entry: LogEntry, completions: Completions) -> Result<(), LogError> {
         let id = EntryId::from(entry.id);
+        self.assert_next(id);
         let stored = match &entry.payload {
             Payload::Stored(stored) => {
                 let header = EntryHeader::decode(&stored.bytes).ok_or(LogError::EntryUnreadable)?;

@@ -4,6 +4,7 @@ pub(crate) mod acked_index;
 pub(crate) mod admission;
 pub(crate) mod bootstrap;
 pub(crate) mod commit_marks;
+pub(crate) mod disk_waits;
 pub(crate) mod greeting;
 pub(crate) mod greeting_limit;
 pub(crate) mod group_file;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -17,6 +17,7 @@ use crate::error::LogError;
 use crate::fatal::Fatal;
 use crate::membership::acked_index::AckedIndex;
 use crate::membership::commit_marks::CommitMarks;
+use crate::membership::disk_waits::DiskWaits;
 use crate::membership::group_file::GroupFile;
 use crate::membership::joining::Joining;
 use crate::membership::leader_signs::LeaderSigns;
@@ -39,6 +40,9 @@ use crate::storage::vote::Vote;
 
 /// How many entries may be in flight to a replica that keeps up with a busy leader.
 const ON_THEIR_WAY: u64 = 10_000;
+
+/// A longer sync makes a node no more patient: it may never end.
+const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// How the log's owner answers the questions of other members.
 pub trait Answering: Send + Sync + std::fmt::Debug {
@@ -75,6 +79,9 @@ pub(crate) struct Replica {
     pub(crate) eligibility: VoteEligibility,
     pub(crate) acked: AckedIndex,
     pub(crate) stalls: StallGuard,
+    pub(crate) disk_waits: DiskWaits,
+    /// Since when openraft waits for the sync of a vote, and does nothing else.
+    pub(crate) vote_sync_began: Mutex<Option<Instant>>,
     pub(crate) pulse: Pulse,
     pub(crate) renewed_lease: RenewedLease,
     pub(crate) leader_signs: LeaderSigns,
@@ -160,6 +167,8 @@ impl Replica {
         let background = BackgroundIo::start(&runtime, log.clone(), snapshots.clone())?;
         let (stalls, pulse) = (StallGuard::new(runtime.now()), Pulse::new(runtime.now()));
         Ok(Self {
+            disk_waits: DiskWaits::new(runtime.clone()),
+            vote_sync_began: Mutex::default(),
             runtime,
             node,
             store: log.manifest().store,
@@ -397,6 +406,22 @@ impl Replica {
     /// Whether it is too early for an election because of such a lease.
     pub(crate) fn holds_back_election(&self) -> bool {
         self.is_within(|timeouts| timeouts.election)
+    }
+
+    /// Whether a leader or a candidate may be on its way, which this node has not heard because of its own pause or its own disk.
+    pub(crate) fn may_have_missed_leader(&self) -> bool {
+        self.stalls.may_have_missed_leader(self.runtime.now()) || self.disk_waits.holds_back_pre_votes()
+    }
+
+    /// How long a sync of this node takes at present.
+    pub(crate) fn sync_time(&self) -> Duration {
+        let pace = self.log.sync_pace();
+        pace.last.max(pace.runs_for).min(SYNC_TIME_MAX)
+    }
+
+    /// Leaves the target of a leadership transfer the time to sync the last entries and its vote, if its disk is as slow as this one.
+    pub(crate) fn await_transfer(&self) {
+        self.disk_waits.hold_for(self.sync_time() * 2);
     }
 
     fn is_within(&self, timeout: impl Fn(Timeouts) -> Duration) -> bool {

@@ -392,6 +392,11 @@ impl Log {
         self.vote.get()
     }
 
+    /// Notes the vote that is saved next. Returns whether that takes a sync.
+    pub(crate) fn intend_vote(&self, vote: Vote) -> bool {
+        self.vote.intend(vote)
+    }
+
     /// Saves a vote; durable when it returns.
     pub(crate) fn save_vote(&self, vote: Vote) -> Result<(), LogError> {
         self.vote.save(vote)

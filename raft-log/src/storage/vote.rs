@@ -38,28 +38,44 @@ impl fmt::Display for Vote {
 /// The file that keeps the last vote.
 #[derive(Debug)]
 pub(crate) struct VoteFile {
-    state: Mutex<(SlotFile, Option<Vote>)>,
+    /// The file, and the vote in it. Locked during a sync.
+    saved: Mutex<(SlotFile, Option<Vote>)>,
+    /// That vote, or the one that is being saved.
+    latest: Mutex<Option<Vote>>,
 }
 
 impl VoteFile {
     pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, LogError> {
         let (file, record) = SlotFile::open(disk, path)?;
         let vote = record.map(|record| codec::decode("vote", &record)).transpose()?;
-        Ok(Self { state: Mutex::new((file, vote)) })
+        Ok(Self { saved: Mutex::new((file, vote)), latest: Mutex::new(vote) })
     }
 
+    /// The last vote. It may not be durable yet, so no response may grant it on the strength of this.
     pub(crate) fn get(&self) -> Option<Vote> {
-        self.state.lock().1
+        *self.latest.lock()
     }
 
-    /// Saves a vote; it is durable when this returns, whatever the flush mode. That the same candidate won is kept in
-    /// memory only: a crash that forgets it breaks no promise, and writing it would cost each election two more syncs.
+    /// Notes the vote that is saved next. Returns whether that takes a sync.
+    pub(crate) fn intend(&self, vote: Vote) -> bool {
+        *self.latest.lock() = Some(vote);
+        needs_sync(self.saved.lock().1, vote)
+    }
+
+    /// Saves a vote; it is durable when this returns, whatever the flush mode.
     pub(crate) fn save(&self, vote: Vote) -> Result<(), LogError> {
-        let mut state = self.state.lock();
-        if state.1.is_none_or(|known| known.leader() != vote.leader()) {
-            state.0.write(&codec::encode("vote", &vote)?, !planted(Bug::VoteUnsynced))?;
+        let (file, saved) = &mut *self.saved.lock();
+        if needs_sync(*saved, vote) {
+            file.write(&codec::encode("vote", &vote)?, !planted(Bug::VoteUnsynced))?;
         }
-        state.1 = Some(vote);
+        *saved = Some(vote);
+        *self.latest.lock() = Some(vote);
         Ok(())
     }
+}
+
+/// That the same candidate won is kept in memory only: a crash that forgets it breaks no promise, and writing it would cost each
+/// election two more syncs.
+fn needs_sync(saved: Option<Vote>, vote: Vote) -> bool {
+    saved.is_none_or(|saved| saved.leader() != vote.leader())
 }

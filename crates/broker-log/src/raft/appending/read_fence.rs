@@ -55,7 +55,7 @@ async fn still_leads(replica: &RaftReplica) -> bool {
     }
     let is_in_term = |&node: &u64| async move {
         if node == replica.number {
-            return replica.log.saved_term().await == term;
+            return replica.log.vote_term() == term;
         }
         replica.ask(node, Question::Term, CONFIRMED_WITHIN).await == Some(term)
     };

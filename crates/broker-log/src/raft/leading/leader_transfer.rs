@@ -12,6 +12,8 @@ use crate::raft::replica::RaftReplica;
 /// How long a transfer waits for admitted requests, and for one replica to take over.
 const FINISHED_WITHIN: Duration = Duration::from_millis(300);
 const TAKEN_WITHIN: Duration = Duration::from_millis(300);
+/// By how much slow disks prolong each of these two steps at most.
+const SLOW_DISKS_MAX: Duration = Duration::from_secs(3);
 /// A replica that lacks more entries than this does not become the leader. Source: DLedger's `maxLeadershipTransferWaitIndex`.
 const BEHIND_MAX: u64 = 1_000;
 
@@ -25,7 +27,10 @@ impl RaftReplica {
         to: Option<u64>,
         within: Duration,
     ) -> Result<(), GroupError> {
-        let deadline = tokio::time::Instant::now() + within;
+        // The last requests need up to three commits, and the election as many syncs.
+        let commits = (self.log.commit_time() * 3).min(SLOW_DISKS_MAX);
+        let syncs = (self.log.sync_time() * 3).min(SLOW_DISKS_MAX);
+        let deadline = tokio::time::Instant::now() + within + commits + syncs;
         if let Some(to) = to {
             check_target(&self.log.status().borrow(), to)?;
         }
@@ -51,7 +56,7 @@ impl RaftReplica {
             }
             // In a new term the hold of the earlier one has ended.
             hold = Some(self.state.hold());
-            self.finish(left.min(FINISHED_WITHIN)).await;
+            self.finish(left.min(FINISHED_WITHIN + commits)).await;
             outcome = self.log.transfer_leader(target, left.min(TAKEN_WITHIN)).await;
             if let Err(error) = &outcome {
                 tracing::debug!(target, %error, "leadership transfer was not accepted; retrying");

@@ -51,7 +51,7 @@ async fn keep_answering(replica: Arc<RaftReplica>, mut waiting: mpsc::Receiver<A
             Question::DeleteExpired => encode(&retention::decide_on_request(replica).await.ok()),
             Question::Identity => encode(&replica.group_identity()),
             Question::Facts => encode(&replica.view().own),
-            Question::Term => encode(&replica.log.saved_term().await),
+            Question::Term => encode(&replica.log.vote_term()),
             Question::Clock => encode(&replica.runtime.unix_ms()),
             Question::Fitness => encode(&Fitness {
                 missing_bytes: replica.missing_bytes(),

@@ -1,0 +1,85 @@
+//! Keeps a node from taking the time of a sync for a leader's silence (docs/adr/0113).
+//!
+//! An election waits for the syncs of a candidate and then of a voter, and the next heartbeat waits for the response to the last one.
+//! On slow disks each of these outlasts an election timeout. So a node neither asks for pre-votes nor grants any while others wait for
+//! its disk, and for a moment afterwards, in which their next message arrives.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use runtime::Runtime;
+
+/// That moment is as long as the wait, so that a quick disk delays no election, and no longer than this.
+const AFTERWARDS_MAX: Duration = Duration::from_millis(300);
+
+/// The waits of other members for this node's disk.
+#[derive(Debug)]
+pub(crate) struct DiskWaits {
+    runtime: Runtime,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    open: usize,
+    held_until: Instant,
+}
+
+/// One wait. It ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct DiskWait<'a> {
+    all: &'a DiskWaits,
+    began: Instant,
+}
+
+impl DiskWaits {
+    pub(crate) fn new(runtime: Runtime) -> Self {
+        let state = State { open: 0, held_until: runtime.now() };
+        Self { runtime, state: Mutex::new(state) }
+    }
+
+    pub(crate) fn begin(&self) -> DiskWait<'_> {
+        self.state.lock().open += 1;
+        DiskWait { all: self, began: self.runtime.now() }
+    }
+
+    /// Holds pre-votes back for this time from now.
+    pub(crate) fn hold_for(&self, time: Duration) {
+        let mut state = self.state.lock();
+        state.held_until = state.held_until.max(self.runtime.now() + time);
+    }
+
+    pub(crate) fn holds_back_pre_votes(&self) -> bool {
+        let state = self.state.lock();
+        state.open > 0 || self.runtime.now() < state.held_until
+    }
+}
+
+impl Drop for DiskWait<'_> {
+    fn drop(&mut self) {
+        self.all.hold_for((self.all.runtime.now() - self.began).min(AFTERWARDS_MAX));
+        self.all.state.lock().open -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quick_sync_delays_no_election_and_a_slow_one_is_followed_by_a_moment_of_patience() {
+        let waits = DiskWaits::new(Runtime::simulated(1, 0));
+        for (sync_ms, afterwards_ms) in [(2, 2), (2_000, 300)] {
+            let wait = waits.begin();
+            sleep(Duration::from_millis(sync_ms)).await;
+            assert!(waits.holds_back_pre_votes());
+            drop(wait);
+            sleep(Duration::from_millis(afterwards_ms - 1)).await;
+            assert!(waits.holds_back_pre_votes());
+            sleep(Duration::from_millis(1)).await;
+            assert!(!waits.holds_back_pre_votes());
+        }
+    }
+}
