@@ -24,6 +24,7 @@ mod format_tests;
 mod host;
 mod identity;
 mod inquiry;
+mod leading;
 mod member_changes;
 mod membership;
 mod migrations;

@@ -244,58 +244,9 @@ impl RaftLog {
         is_alone && members.into_iter().any(|node| node != self.replica.node) && is_first()
     }
 
-    /// Notes whether this node's disk has room according to the owner. Other members get this in the answer to a greeting.
-    pub fn set_room(&self, has_room: bool) {
-        self.replica.owner_has_room.store(has_room, Ordering::Relaxed);
-    }
-
-    /// Notes whether this node's machine works as it should. While it does not, no leader hands over to this node.
-    pub fn set_machine_well(&self, is_well: bool) {
-        self.replica.is_machine_well.store(is_well, Ordering::Relaxed);
-    }
-
-    /// Notes whether the owner has the group's state. While it does not, no leader hands over to this node.
-    pub fn set_state_sound(&self, is_sound: bool) {
-        self.replica.is_state_sound.store(is_sound, Ordering::Relaxed);
-    }
-
-    /// Notes that the owner is about to stop: from now on no leader hands over to this node.
-    pub fn set_stopping(&self) {
-        self.replica.is_leaving.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether this node's disk has room, according to both the owner and the log.
-    pub fn has_room(&self) -> bool {
-        self.replica.has_room()
-    }
-
-    /// Whether nothing but a full disk could keep this node from leading: it has a vote and the group's state, and it does not stop.
-    pub fn could_lead_with_room(&self) -> bool {
-        self.replica.could_lead_with_room()
-    }
-
     /// Returns when the log's thread has run a task, or has ended.
     pub fn ping(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { _ = self.host.run(async {}).await })
-    }
-
-    /// Asks the other voters whether they could lead: that takes room on their disks, a machine that is healthy and the right to vote,
-    /// and they must not be stopping. Returns those that can, first the one that holds most of the log.
-    pub fn able_to_lead(&self) -> BoxFuture<'_, Result<Vec<u64>, GroupError>> {
-        Box::pin(async move {
-            let mut voters = self.status.borrow().peers.clone();
-            voters.retain(|peer| peer.is_voter && peer.node != self.replica.node);
-            voters.sort_by_key(|peer| std::cmp::Reverse(peer.matched));
-            let asked = voters.iter().map(|peer| self.greet(peer.node, &peer.address));
-            let answers = futures_util::future::join_all(asked).await;
-            let mut able = Vec::new();
-            for (peer, answer) in voters.iter().zip(answers) {
-                if answer?.is_ok_and(|welcome| welcome.can_lead) {
-                    able.push(peer.node);
-                }
-            }
-            Ok(able)
-        })
     }
 
     /// Asks a node for the latest group version that its owner reads. The log does not know what a version means.

@@ -125,6 +125,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "inquiry",
             "survey",
             "stalls",
+            "leading",
             "backfill",
         ],
     ),
@@ -142,10 +143,10 @@ const ENDPOINT: (&str, &str) = (
 /// The same for a replica: its parts, the struct that holds them, what works on that, and its start.
 const REPLICA: (&str, &str) = (
     "crates/broker-log/src/raft",
-    "keys group_room answered in_flight leader_state room_search machine_health group_clock group_history name_server_answers log_start \
-     version_table replica_addresses state_file snapshot derived_state integrity role apply stamper \
-     replica size_limits questions read_fence noted loss leader_transfer group_view group_identity name_servers diagnosis peer_proofs membership configured_peers \
-     founding rejoining clock_comparison disk_full sick_leader preferred_leader retention comparison answers \
+    "keys group_room answered in_flight leader_state room_search succession preferred_leader group_clock group_history \
+     name_server_answers log_start version_table replica_addresses state_file snapshot derived_state integrity role apply stamper \
+     replica size_limits questions read_fence noted loss leader_transfer group_view group_identity name_servers diagnosis peer_proofs \
+     obstacles membership configured_peers founding rejoining clock_comparison hand_over support term retention comparison answers \
      start_log classic_store migrations upgrade watch replica_log salvage new_group startup mod",
 );
 

@@ -8,7 +8,7 @@ use protocol::header::{
     RaftAddReplicaRequestHeader, RaftAnnounceReplicaRequestHeader, RaftRemoveReplicaRequestHeader,
     RaftTransferLeaderRequestHeader, RaftUpdateReplicaRequestHeader, ZONE_NAME,
 };
-use protocol::{RequestCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, own_fields};
 use raft_log::{Freshness, Role};
 
 use crate::config::number_of;
@@ -149,7 +149,7 @@ async fn transfer_leader(parts: Arc<BrokerParts>, request: Request) -> Answer {
         let _ = change(&*parts.log, &[known.change()]).await;
     }
     outcome?;
-    Ok(success())
+    Ok(RemotingCommand { remark: replica(&parts)?.undoing_of_transfer().await, ..success() })
 }
 
 /// RAFT_FINALIZE_UPGRADE. A broker outside a Raft group has no version to raise, and a cluster may have both kinds.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use auth::Credentials;
 use protocol::header::TrustedLinkHeader;
+use protocol::own_fields::PASSES_SIGNATURES;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::{Connection, RemotingError};
 
@@ -16,9 +17,6 @@ use super::reply::success;
 
 /// How long each response may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-
-/// In READY: a follower offers to pass its clients' signatures on. In the response: the leader will check them.
-const PASSES_SIGNATURES: &str = "passesSignatures";
 
 /// Marks a connection that needs no further proof.
 #[derive(Debug)]

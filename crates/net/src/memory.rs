@@ -62,6 +62,8 @@ struct Inner {
     refused: BTreeSet<(IpAddr, IpAddr)>,
     /// Hosts without power: they say nothing, not even that a connection is gone.
     dark: BTreeSet<IpAddr>,
+    /// Ports whose connections carry nothing.
+    hanging: BTreeSet<SocketAddr>,
     pipes: Vec<Weak<Pipe>>,
     dns: MemoryDns,
 }
@@ -84,6 +86,7 @@ impl MemoryNetwork {
             cuts: BTreeSet::new(),
             refused: BTreeSet::new(),
             dark: BTreeSet::new(),
+            hanging: BTreeSet::new(),
             pipes: Vec::new(),
             dns: MemoryDns::default(),
         };
@@ -136,6 +139,18 @@ impl MemoryNetwork {
         };
         let is_mended = |pipe: &&Arc<Pipe>| pipe.link() == (one, other) || pipe.link() == (other, one);
         waiting.iter().filter(is_mended).for_each(|pipe| pipe.wake_reader());
+    }
+
+    /// Has nothing arrive over the connections to this port, or lets it arrive. New connections are still made.
+    pub fn set_hanging(&self, port: SocketAddr, hangs: bool) {
+        let mut inner = self.inner.lock();
+        if hangs {
+            inner.hanging.insert(port);
+        } else if inner.hanging.remove(&port) {
+            let pipes = inner.pipes();
+            drop(inner);
+            pipes.iter().filter(|pipe| pipe.port == port).for_each(|pipe| pipe.wake_reader());
+        }
     }
 
     /// Cuts a host's power: its ports close, and its connections break.
@@ -215,7 +230,7 @@ impl MemoryNetwork {
         let listener = inner.listeners.get(&to).filter(|_| !inner.refused.contains(&(host, to.ip())));
         let listener = listener.cloned().ok_or(io::ErrorKind::ConnectionRefused)?;
         let from = SocketAddr::new(host, inner.free_port(host));
-        let (out, back) = (inner.pipe(self, host, to.ip()), inner.pipe(self, to.ip(), host));
+        let (out, back) = (inner.pipe(self, host, to.ip(), to), inner.pipe(self, to.ip(), host, to));
         drop(inner);
         let theirs = MemoryStream::new(from, to, out.clone(), back.clone());
         let ours = MemoryStream::new(to, from, back, out);
@@ -228,8 +243,9 @@ impl MemoryNetwork {
         Instant::now() + self.inner.lock().delay(link)
     }
 
-    fn is_cut(&self, link: (IpAddr, IpAddr)) -> bool {
-        self.inner.lock().is_cut(link)
+    fn holds_up(&self, pipe: &Pipe) -> bool {
+        let inner = self.inner.lock();
+        inner.is_cut(pipe.link()) || inner.hanging.contains(&pipe.port)
     }
 }
 
@@ -243,8 +259,8 @@ impl Inner {
         self.cuts.contains(&(from, to)) || self.dark.contains(&from) || self.dark.contains(&to)
     }
 
-    fn pipe(&mut self, network: &MemoryNetwork, from: IpAddr, to: IpAddr) -> Arc<Pipe> {
-        let pipe = Arc::new(Pipe { network: network.clone(), from, to, state: Mutex::default() });
+    fn pipe(&mut self, network: &MemoryNetwork, from: IpAddr, to: IpAddr, port: SocketAddr) -> Arc<Pipe> {
+        let pipe = Arc::new(Pipe { network: network.clone(), from, to, port, state: Mutex::default() });
         self.pipes.push(Arc::downgrade(&pipe));
         pipe
     }
@@ -329,6 +345,8 @@ struct Pipe {
     network: MemoryNetwork,
     from: IpAddr,
     to: IpAddr,
+    /// The port that has accepted the connection.
+    port: SocketAddr,
     state: Mutex<PipeState>,
 }
 
@@ -390,7 +408,7 @@ impl MemoryReader {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let is_cut = self.pipe.network.is_cut(self.pipe.link());
+        let is_cut = self.pipe.network.holds_up(&self.pipe);
         loop {
             let mut guard = self.pipe.state.lock();
             let state = &mut *guard;

@@ -97,3 +97,5 @@ pub const LEADER: &str = "leader";
 pub const FOLLOWER: &str = "follower";
 /// In GET_BROKER_RUNTIME_INFO: asks for the broker's last midnight under this key. The table otherwise has only RocketMQ's keys.
 pub const MIDNIGHT: &str = "todayMorningTimestamp";
+/// In READY: a follower offers to pass its clients' signatures on. In the response: the leader will check them.
+pub const PASSES_SIGNATURES: &str = "passesSignatures";

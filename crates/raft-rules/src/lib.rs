@@ -1,5 +1,5 @@
 //! The rules that Trireme adds to Raft, as functions without I/O: who may vote after entries were lost, who may found a group or take it
-//! over, and which group has a broker name (docs/adr/0071).
+//! over, which replica should lead, and which group has a broker name (docs/adr/0071).
 //!
 //! Raft's proof does not cover them. `testing/model` calls these functions in every state of a small group.
 
@@ -7,7 +7,9 @@ mod diagnosis;
 mod founding;
 mod identity;
 mod known_group;
+mod machine_health;
 mod quorum;
+mod rank;
 mod rejoining;
 mod rival_founders;
 mod take_over;
@@ -20,7 +22,9 @@ pub use diagnosis::{
 pub use founding::{Bootstrap, Founder, NotFounded, Standbys, may_found, welcomes_founder};
 pub use identity::{GroupIdentity, LogEnd, Mark, second_of};
 pub use known_group::{Claim, KnownGroup, Objection, ReplacedGroup, Verdict, Witness};
+pub use machine_health::{EXAMINATION_PERIOD, Finding, MachineHealth, Symptoms};
 pub use quorum::Quorum;
+pub use rank::{Obstacle, Rank, rank, successors};
 pub use rejoining::{RejoinStep, Seat};
 pub use rival_founders::LogContent;
 pub use take_over::{Survey, Survivor, TakeOverRefused};

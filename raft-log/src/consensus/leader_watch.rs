@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
+use raft_rules::Rank;
 
 use crate::consensus::role_watch::RoleWatch;
 use crate::consensus::types::{RaftHandle, RaftVote};
@@ -191,22 +192,21 @@ impl LeaderWatch {
         let mut followers = self.replica.voters.read().clone().unwrap_or_default();
         followers.remove(&leader);
         let Some(turn) = followers.iter().position(|voter| *voter == self.replica.node) else { return };
-        let turn = if self.replica.can_lead() { turn } else { turn + followers.len() };
+        let turn = if self.replica.rank() >= Rank::Healthy { turn } else { turn + followers.len() };
         tokio::time::sleep(TURN * turn as u32).await;
         for _ in 0..TURNS {
             let is_over = self.followed().is_none_or(|(vote, _)| vote != lost);
-            if is_over || !self.may_lead() || self.raft.trigger().elect(true).await.is_err() {
+            if is_over || !self.is_eager() || self.raft.trigger().elect(true).await.is_err() {
                 return;
             }
             tokio::time::sleep(TURN * followers.len() as u32).await;
         }
     }
 
-    fn may_lead(&self) -> bool {
+    /// Whether this node need not wait for openraft's timeouts.
+    fn is_eager(&self) -> bool {
         let replica = &self.replica;
-        replica.could_lead()
-            && replica.eligibility.may_vote_for(replica.log.last())
-            && !replica.stalls.may_have_missed_leader(replica.runtime.now())
+        replica.rank() >= Rank::Unhealthy && replica.may_campaign() && !replica.may_have_missed_leader()
     }
 }
 

@@ -220,6 +220,11 @@ async fn read_requests(
         let request = decode_append(payload, LogEntry::try_from);
         let request = request.map_err(|error| CallError::Failed(error.to_string()))?;
         check_term(replica, request.vote)?;
+        if *replica.unsupported_term.lock() == Some(request.vote.term) {
+            return Err(CallError::Failed(
+                "a majority gets no response from this leader's client port".to_owned(),
+            ));
+        }
         replica.note_leader(request.vote, request.leader_last);
         if request.entries.is_empty() {
             note_heartbeat(replica, &request);

@@ -165,8 +165,9 @@ async fn a_stranger_takes_no_memory() {
 
 #[test]
 fn requests_wait_by_their_bytes_and_one_larger_than_the_limit_waits_alone() {
-    let unanswered = Unanswered::default();
-    let add = |bytes| unanswered.add(bytes).now_or_never().is_some();
+    let replica = TestReplica::new(1).replica(Past::New);
+    let unanswered = Unanswered::new(&replica);
+    let add = |bytes| unanswered.add(bytes, true).now_or_never().is_some();
     assert!((0..16).all(|_| add(BYTES_WAITING_MAX / 16)));
     assert!(!add(1));
     unanswered.answered();

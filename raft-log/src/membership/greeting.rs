@@ -5,7 +5,7 @@
 //! members get: the caller's own, if this node knows it as a member's; or this node's, for a member that joined while this
 //! node was away. A founder whose attempt has failed belongs to no group yet: a leader learns its identity, as that of an empty store.
 
-use raft_rules::{LogContent, welcomes_founder};
+use raft_rules::{LogContent, Rank, welcomes_founder};
 
 use crate::membership::log_content::{log_content, uncommitted_content};
 use crate::membership::replica::Replica;
@@ -94,7 +94,7 @@ pub(crate) fn judge(hello: &Hello, replica: &Replica) -> Result<Welcome, Refusal
         has_records: replica.log.has_records_of_its_own(),
         last: replica.log.last(),
         acked,
-        can_lead: replica.can_lead(),
+        can_lead: replica.rank() >= Rank::Healthy,
     })
 }
 

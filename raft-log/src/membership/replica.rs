@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use raft_rules::{Quorum, Standbys};
+use raft_rules::{Obstacle, Quorum, Rank, Standbys, rank};
 use runtime::Runtime;
 use tokio::sync::Notify;
 
@@ -110,12 +110,10 @@ pub(crate) struct Replica {
     pub(crate) stalled_at: AtomicU64,
     /// Notified when a connection ends through which a leader sent entries or heartbeats.
     pub(crate) leader_hung_up: Notify,
-    /// Whether this node's disk has room according to the owner.
-    pub(crate) owner_has_room: AtomicBool,
-    /// Whether this node's machine works as it should, according to the owner.
-    pub(crate) is_machine_well: AtomicBool,
-    /// Whether the owner's state is the group's, as far as it knows.
-    pub(crate) is_state_sound: AtomicBool,
+    /// The worst that the owner knows against this node as the next leader.
+    pub(crate) obstacle: Mutex<Option<Obstacle>>,
+    /// The term of a leader whose requests this node refuses, because that leader serves no clients.
+    pub(crate) unsupported_term: Mutex<Option<u64>>,
     pub(crate) answering: Mutex<Option<Arc<dyn Answering>>>,
     /// Whether the owner is about to stop.
     pub(crate) is_leaving: AtomicBool,
@@ -206,9 +204,8 @@ impl Replica {
             purge_waits_below: AtomicU64::new(0),
             stalled_at: AtomicU64::new(u64::MAX),
             leader_hung_up: Notify::new(),
-            owner_has_room: AtomicBool::new(true),
-            is_machine_well: AtomicBool::new(true),
-            is_state_sound: AtomicBool::new(true),
+            obstacle: Mutex::default(),
+            unsupported_term: Mutex::default(),
             answering: Mutex::default(),
             is_leaving: AtomicBool::new(false),
             is_record: None,
@@ -342,26 +339,20 @@ impl Replica {
         self.chosen.lock().take()
     }
 
-    /// Whether a leader may hand over to this node: it could lead, and its machine is healthy.
-    pub(crate) fn can_lead(&self) -> bool {
-        self.could_lead() && self.is_machine_well.load(Ordering::Relaxed)
+    /// The worst that speaks against this node as the next leader.
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        let obstacles = [
+            *self.obstacle.lock(),
+            self.is_leaving.load(Ordering::Relaxed).then_some(Obstacle::Stopping),
+            (!self.eligibility.may_vote()).then_some(Obstacle::NoVote),
+            (!self.background.has_room()).then_some(Obstacle::FullDisk),
+        ];
+        obstacles.into_iter().flatten().min()
     }
 
-    /// Whether this node is better than no leader: it has room, a vote and the group's state, and it does not stop.
-    pub(crate) fn could_lead(&self) -> bool {
-        self.has_room() && self.could_lead_with_room()
-    }
-
-    /// Whether nothing but a full disk could keep this node from leading.
-    pub(crate) fn could_lead_with_room(&self) -> bool {
-        self.eligibility.may_vote()
-            && self.is_state_sound.load(Ordering::Relaxed)
-            && !self.is_leaving.load(Ordering::Relaxed)
-    }
-
-    /// Whether this node's disk has room for more.
-    pub(crate) fn has_room(&self) -> bool {
-        self.owner_has_room.load(Ordering::Relaxed) && self.background.has_room()
+    /// The rank of this node. The log knows no preferred leaders.
+    pub(crate) fn rank(&self) -> Rank {
+        rank(self.obstacle(), false)
     }
 
     /// Compares this log with the last index that this store acknowledged to another member. If the log ends before it,

@@ -81,7 +81,7 @@ pub(crate) struct Welcome {
     pub(crate) last: Option<EntryId>,
     /// The last index that the caller's store acknowledged to it.
     pub(crate) acked: Option<u64>,
-    /// Whether its disk has room for more, and it may be elected.
+    /// Whether its rank is healthy.
     pub(crate) can_lead: bool,
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use config::{Identity, LiveConfig, RaftPeer, number_of};
 use disk::{Bug, Reserve, Segments, planted};
@@ -22,8 +22,8 @@ use super::applying::apply::Applier;
 use super::clock::group_clock::GroupClock;
 use super::identity::name_server_answers::NameServers;
 use super::leading::leader_state::LeaderState;
-use super::leading::machine_health::Ailment;
 use super::leading::room_search::RoomSearch;
+use super::leading::succession::Succession;
 use super::members::replica_addresses::ReplicaAddresses;
 use super::retention::group_room::GroupRoom;
 use super::retention::log_start::LogStart;
@@ -66,10 +66,7 @@ pub struct RaftReplica {
     pub(super) room: RoomSearch,
     /// Space for what retention and a shutdown have to write on a full disk.
     pub(super) reserve: Arc<Reserve>,
-    /// How often this replica transferred the leadership because its machine was unhealthy.
-    pub(super) gave_away: GaveAway,
-    /// How often it began a transfer to a preferred leader.
-    pub(super) preferred_transfers: AtomicU64,
+    pub(super) succession: Succession,
     /// Whether the disk held up the log at the last examination of the machine.
     pub(super) is_held_up: watch::Sender<bool>,
     /// The term and the address of a leader that this replica's own log did not learn of yet.
@@ -90,6 +87,7 @@ pub struct RaftReplica {
     /// The address for its clients. It begins as that of the identity, and follows a host name in `brokerIP1`.
     pub(super) address: RwLock<SocketAddr>,
     pub(super) runtime: Runtime,
+    pub(super) network: net::Network,
 }
 
 /// The terms for which a leader has completed its identity.
@@ -102,20 +100,8 @@ pub(super) struct Prepared {
     pub(super) loss_term: u64,
     /// Whether the group has not served since it was founded or restored.
     pub(super) is_new: bool,
-    /// While the name passes to this group: the term in which it has proposed an epoch for that.
-    pub(super) epoch_proposed: Option<u64>,
-    /// The same once that epoch is in force.
+    /// While the name passes to this group: the term in which its epoch for that is in force.
     pub(super) epoch_begun: Option<u64>,
-}
-
-/// How often a replica transferred the leadership, by reason.
-#[derive(Debug, Default)]
-pub(super) struct GaveAway(pub(super) [AtomicU64; Ailment::ALL.len()]);
-
-impl GaveAway {
-    pub(super) fn count(&self, ailment: Ailment) {
-        self.0[ailment as usize].fetch_add(1, Ordering::Relaxed);
-    }
 }
 
 impl std::fmt::Debug for RaftReplica {
@@ -194,6 +180,11 @@ impl RaftReplica {
     /// The replicated log itself.
     pub fn raft_log(&self) -> Arc<RaftLog> {
         Arc::clone(&self.log)
+    }
+
+    /// The members that `preferredLeaderIds` names, the most preferred first.
+    pub(super) fn preferred(&self) -> Vec<u64> {
+        self.config.get().raft.preferred().into_iter().filter_map(number_of).collect()
     }
 
     /// The peers of the configuration by number.

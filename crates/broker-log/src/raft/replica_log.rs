@@ -243,7 +243,10 @@ impl BrokerLog for RaftReplica {
     fn may_go_elsewhere(&self, refusal: &LogError) -> bool {
         match refusal {
             LogError::NotLeader { .. } | LogError::FenceTimeout | LogError::Stopping => true,
-            LogError::DiskFull => self.room.look_for_some(&self.state),
+            LogError::DiskFull if self.room.look_for_some(&self.state) => {
+                self.succession.wanted.notify_one();
+                true
+            }
             _ => false,
         }
     }

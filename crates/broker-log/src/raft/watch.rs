@@ -1,21 +1,20 @@
 //! A replica's background tasks. The main one follows the log's status and acts on it: `role` decides, this file acts.
 
+use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use daemon::{Shutdown, Tasks};
 use disk::{Bug, planted};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, OptionFuture};
 
 use super::appending::read_fence;
 use super::clock::clock_comparison;
 use super::comparison;
 use super::identity::group_identity;
-use super::leading::disk_full;
-use super::leading::leader_state::LeaderState;
-use super::leading::preferred_leader;
 use super::leading::role::{self, Act};
-use super::leading::sick_leader;
+use super::leading::{hand_over, obstacles, support, term};
 use super::members::answers;
 use super::members::configured_peers;
 use super::members::rejoining;
@@ -24,8 +23,7 @@ use super::retention;
 use super::status::diagnosis;
 use super::version::migrations;
 use super::version::upgrade;
-use crate::state::{Change, Stamp, TableId};
-use crate::{BrokerLog, Leadership, LogError, LogOwner, UnknownCause};
+use crate::{Leadership, UnknownCause};
 
 /// How often the clock is checked: messages that have waited too long for their majority are answered.
 const TICK: Duration = Duration::from_millis(100);
@@ -44,7 +42,7 @@ const ENCODED_BYTES: f64 = 2e6;
 
 /// Starts the tasks.
 pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
-    let watcher = Watcher { replica: Arc::clone(replica), must_repeat: Arc::default() };
+    let watcher = Watcher { replica: Arc::clone(replica), term: None };
     tasks.spawn("raft role", |shutdown| watcher.run(shutdown));
     let forming = Arc::clone(replica);
     tasks.until_stopped("raft form", async move { forming.form().await });
@@ -58,15 +56,9 @@ pub(super) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
     tasks.until_stopped("raft followers' room", retention::watch_followers(Arc::clone(replica)));
     tasks.until_stopped("raft reads", read_fence::confirm_reads(Arc::clone(replica)));
     tasks.until_stopped("raft clocks", clock_comparison::keep_comparing(Arc::clone(replica)));
-    tasks.until_stopped("raft room", disk_full::keep_leading_where_there_is_room(Arc::clone(replica)));
-    tasks.until_stopped(
-        "raft machine",
-        sick_leader::keep_leading_where_machines_are_well(Arc::clone(replica)),
-    );
-    tasks.until_stopped(
-        "raft preferred leader",
-        preferred_leader::keep_preferred_leading(Arc::clone(replica)),
-    );
+    tasks.until_stopped("raft machine", obstacles::keep_examining(Arc::clone(replica)));
+    tasks.until_stopped("raft handover", hand_over::keep_handing_over(Arc::clone(replica)));
+    tasks.until_stopped("raft support", support::keep_probing(Arc::clone(replica), replica.network.clone()));
     tasks.until_stopped("raft diagnosis", diagnosis::keep_diagnosing(Arc::clone(replica)));
     answers::start(tasks, replica);
     comparison::start(tasks, replica);
@@ -101,55 +93,14 @@ fn save_pause(took: Duration, table_bytes: usize) -> Duration {
     (took * SAVING_PART).min(SAVE_PAUSE_MAX.max(took * WAITING_PART).max(for_tables))
 }
 
-/// Holds a new leader until the topics and groups exist that every broker has. Before that a client would learn that its topic
-/// cannot be created. The last drop of these releases the leader, which then serves and appears in the route.
-struct Ready {
-    state: Arc<LeaderState>,
-    owner: Arc<dyn LogOwner>,
-    term: u64,
-    was_refused: AtomicBool,
-    must_repeat: Arc<AtomicBool>,
-}
-
-impl Ready {
-    /// The log refuses changes while the leader's lease has expired. The lease can return in the same term, so no next leader would
-    /// make these changes. The leader therefore stays on hold, and proposes them again.
-    fn note_failure(&self, error: &LogError) {
-        if matches!(error, LogError::NotLeader { .. }) {
-            self.was_refused.store(true, Ordering::SeqCst);
-        }
-    }
-}
-
-impl Drop for Ready {
-    fn drop(&mut self) {
-        if *self.was_refused.get_mut() {
-            let is_current = self.state.current() == (Leadership::Leads { term: self.term });
-            self.must_repeat.fetch_or(is_current, Ordering::SeqCst);
-            return;
-        }
-        self.state.release_in(self.term);
-        self.owner.topics_changed();
-    }
-}
-
-/// A term that begins.
-struct TakingOver {
-    /// Whether some topics or groups, or the group's first settings or its identity, were missing, or entries were lost. The changes are on their way
-    /// through the log.
-    is_incomplete: bool,
-    /// Kept until the leader's state is set, or it could be released before.
-    _ready: Arc<Ready>,
-}
-
 struct Watcher {
     replica: Arc<RaftReplica>,
-    /// Whether the log has refused a change that the leader must make before it serves.
-    must_repeat: Arc<AtomicBool>,
+    /// The work of this replica's term, while it leads.
+    term: Option<BoxFuture<'static, Infallible>>,
 }
 
 impl Watcher {
-    async fn run(self, shutdown: Shutdown) {
+    async fn run(mut self, shutdown: Shutdown) {
         let mut status = self.replica.log.status();
         let mut integrity = self.replica.applier.integrity.subscribe();
         let mut held_up = self.replica.is_held_up.subscribe();
@@ -161,6 +112,8 @@ impl Watcher {
             drop(integrity.borrow_and_update());
             let seen = status.borrow_and_update().clone();
             self.look(&seen);
+            self.replica.review_obstacles();
+            self.replica.forget_settled_loss().await;
             if seen.outcast != outcast {
                 outcast = seen.outcast;
                 // A retired replica leaves the routes.
@@ -189,6 +142,7 @@ impl Watcher {
             tokio::select! {
                 biased;
                 () = shutdown.requested() => return,
+                Some(never) = OptionFuture::from(self.term.as_mut()) => match never {},
                 changed = status.changed() => if changed.is_err() { return },
                 _ = integrity.changed() => {}
                 () = self.replica.addresses.announced.notified() => {}
@@ -201,8 +155,8 @@ impl Watcher {
         }
     }
 
-    fn look(&self, status: &raft_log::Status) {
-        let replica = &self.replica;
+    fn look(&mut self, status: &raft_log::Status) {
+        let replica = &Arc::clone(&self.replica);
         if planted(Bug::OldTermCommit) && status.role == raft_log::Role::Leader && !status.ready {
             replica.applier.take_for_committed(status.last_position);
         }
@@ -228,31 +182,18 @@ impl Watcher {
             replica.answered.lock().note(status.applied_position, now);
         }
         if acts.contains(&Act::StepDown) {
+            self.term = None;
             replica.state.set(Leadership::Leaderless { term: status.term }, now);
             replica.owner.leadership_changes();
         }
-        let taking_over = acts.iter().find_map(|act| match act {
-            Act::TakeOver { term } => Some(self.take_over(*term)),
-            Act::StepDown | Act::Register => None,
-        });
-        let is_new = match &taking_over {
-            Some(TakingOver { is_incomplete: true, .. }) => replica.state.set_held(after.clone(), now),
-            Some(_) | None => replica.state.set(after.clone(), now),
-        };
-        if is_new {
+        if acts.contains(&Act::TakeOver { term: status.term }) {
+            let leading = self.term.insert(Box::pin(term::lead(Arc::clone(replica), status.term)));
+            leading.now_or_never();
+        }
+        replica.state.set(after.clone(), now);
+        if after != before {
             log_leadership(&after);
         }
-        drop(taking_over);
-        if let Leadership::Leads { term } = after {
-            if replica.state.is_beginning()
-                && replica.log.has_lease()
-                && self.must_repeat.swap(false, Ordering::SeqCst)
-            {
-                drop(self.propose_missing(term));
-            }
-            replica.prepare_succession(term, ());
-        }
-        replica.forget_settled_loss(now);
         if acts.contains(&Act::Register) {
             replica.owner.topics_changed();
         }
@@ -274,54 +215,6 @@ impl Watcher {
         }
         let (term, leader) = elsewhere.clone()?;
         Some(Leadership::Follows { term, leader: Some(leader) })
-    }
-
-    fn take_over(&self, term: u64) -> TakingOver {
-        let replica = &self.replica;
-        replica.owner.leadership_changes();
-        replica.owner.begins_to_lead(&replica.store, replica.first_unanswered());
-        self.must_repeat.store(false, Ordering::SeqCst);
-        self.propose_missing(term)
-    }
-
-    /// Proposes what is missing, without waiting for it.
-    fn propose_missing(&self, term: u64) -> TakingOver {
-        let replica = &self.replica;
-        let (state, owner) = (Arc::clone(&replica.state), Arc::clone(&replica.owner));
-        let must_repeat = Arc::clone(&self.must_repeat);
-        let ready = Arc::new(Ready { state, owner, term, was_refused: AtomicBool::new(false), must_repeat });
-        let is_successor = replica.prepare_succession(term, Arc::clone(&ready));
-        let held = Arc::clone(&ready);
-        let has_loss = replica.respond_to_loss(move |error| held.note_failure(error));
-        let is_first = replica.addresses.is_empty();
-        let identity = replica.group_identity();
-        let is_new_identity = identity != replica.addresses.identity();
-        self.propose(&[replica.announcement_of(identity)], is_new_identity.then(|| Arc::clone(&ready)));
-        let term = i64::try_from(term).unwrap_or(i64::MAX);
-        let stamp = Stamp { at_ms: replica.runtime.unix_ms(), term };
-        let mut founding = replica.owner.founding_changes(stamp);
-        if is_first {
-            founding.extend(replica.owner.first_settings(replica.node_name()));
-        }
-        let is_incomplete = is_new_identity || !founding.is_empty();
-        if !founding.is_empty() {
-            self.propose(&founding, Some(Arc::clone(&ready)));
-        }
-        TakingOver { is_incomplete: is_incomplete || has_loss || is_successor, _ready: ready }
-    }
-
-    fn propose(&self, changes: &[Change], ready: Option<Arc<Ready>>) {
-        let tables: Vec<TableId> = changes.iter().map(|change| change.table).collect();
-        let done = Box::new(move |outcome: Result<(), LogError>| {
-            if let Err(error) = outcome {
-                tracing::warn!(?tables, %error, "failed to apply a change at the start of the term");
-                if let Some(ready) = &ready {
-                    ready.note_failure(&error);
-                }
-            }
-            drop(ready);
-        });
-        self.replica.propose(changes, done);
     }
 }
 

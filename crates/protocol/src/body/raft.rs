@@ -61,10 +61,14 @@ bodies! {
         node: String => "node",
         /// What an operator has to do so that this replica takes part in its group; empty when nothing.
         needs: String => "needs",
+        /// Why its rank is below healthy; empty if it is not.
+        obstacle: String => "obstacle",
         /// Whether it takes no part in elections, because its machine lost power and it has not caught up.
         on_probation: bool => "onProbation",
         /// All members.
         peers: Vec<RaftPeerStatus> => "peers",
+        /// How well it would lead: `unfit`, `serves reads`, `unhealthy`, `healthy` or `preferred`.
+        rank: String => "rank",
         /// Whether it is the leader and serves requests.
         ready: bool => "ready",
         /// How often it has rebuilt its queues and tables since its start, because they had diverged.

@@ -35,7 +35,7 @@ fn a_distant_replica_with_tls_rejoins_after_a_reboot() {
         simulation.write(3).await;
         simulation.start(far).await;
         simulation.converge().await;
-        simulation.until(|logs| logs[&far].could_lead_with_room().then_some(())).await;
+        simulation.until(|logs| logs[&far].obstacle().is_none().then_some(())).await;
     });
 }
 

@@ -39,16 +39,15 @@ async fn a_leader_learns_which_voters_could_lead() {
     group.converge().await;
     let leader = group.leader().await;
     let (full, roomy) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    assert_eq!(group.logs[&leader].able_to_lead().await.unwrap().len(), 2);
-    group.logs[&full].set_room(false);
-    assert!(!group.logs[&full].has_room());
-    assert_eq!(group.logs[&leader].able_to_lead().await.unwrap(), [roomy]);
+    assert!(group.logs[&leader].is_healthy(full).await && group.logs[&leader].is_healthy(roomy).await);
+    group.logs[&full].set_obstacle(Some(raft_rules::Obstacle::FullDisk));
+    assert!(!group.logs[&leader].is_healthy(full).await && group.logs[&leader].is_healthy(roomy).await);
     group.logs[&roomy].set_stopping();
-    assert!(group.logs[&leader].able_to_lead().await.unwrap().is_empty(), "it is about to stop");
-    group.logs[&full].set_room(true);
-    assert_eq!(group.logs[&leader].able_to_lead().await.unwrap(), [full]);
+    assert!(!group.logs[&leader].is_healthy(roomy).await, "it is about to stop");
+    group.logs[&full].set_obstacle(None);
+    assert!(group.logs[&leader].is_healthy(full).await);
     group.crash(full).await;
-    assert!(group.logs[&leader].able_to_lead().await.unwrap().is_empty());
+    assert!(!group.logs[&leader].is_healthy(full).await);
 }
 
 /// Answers to heartbeats come too late for their heartbeat; they count all the same.

@@ -50,6 +50,18 @@ fn send(call: Call<'_>, to: To, request: RemotingCommand, done: impl Into<String
     })
 }
 
+/// Sends the request to the broker that `-b` names, and also prints the remark of its response.
+fn send_with_remark(call: Call<'_>, request: RemotingCommand, done: String) -> Running<'_> {
+    Box::pin(async move {
+        let answer = call.session.ask(call.given.need("b"), request).await?;
+        writeln!(call.out, "{done}")?;
+        if let Some(remark) = answer.remark.filter(|remark| !remark.is_empty()) {
+            writeln!(call.out, "{remark}")?;
+        }
+        Ok(())
+    })
+}
+
 /// Trireme's own.
 pub(crate) const ADD_REPLICA: Command = Command {
     name: "addReplica",
@@ -114,16 +126,8 @@ pub(crate) const REMOVE_REPLICA: Command = Command {
         let header = RaftRemoveReplicaRequestHeader { node: node.into() };
         let request = RemotingCommand::request_with(RequestCode::RaftRemoveReplica, &header);
         let done = format!("replica {node} removed from the group of {group}.");
-        Box::pin(async move {
-            let (session, given) = (call.session, call.given);
-            let answer = session.ask(given.need("b"), request).await?;
-            writeln!(call.out, "{done}")?;
-            // A leader of 0.9.0 says here that it has kept a replica which has just rejoined.
-            if let Some(remark) = answer.remark.filter(|remark| !remark.is_empty()) {
-                writeln!(call.out, "{remark}")?;
-            }
-            Ok(())
-        })
+        // A leader of 0.9.0 says in its remark that it has kept a replica which has just rejoined.
+        send_with_remark(call, request, done)
     },
 };
 
@@ -140,7 +144,8 @@ pub(crate) const TRANSFER_LEADER: Command = Command {
         let header = RaftTransferLeaderRequestHeader { node: node.map(Into::into) };
         let request = RemotingCommand::request_with(RequestCode::RaftTransferLeader, &header);
         let node = node.unwrap_or("the nearest replica");
-        send(call, To::Broker, request, format!("leadership of the group of {group} transferred to {node}."))
+        let done = format!("leadership of the group of {group} transferred to {node}.");
+        send_with_remark(call, request, done)
     },
 };
 

@@ -155,6 +155,11 @@ fn text(address: &str, status: &RaftStatusBody) -> String {
     let mut text = format!("#Replica\t{} ({address})\n#Group\t{}\n", status.node, status.group);
     text +=
         &format!("#Role\t{}\n#Leader\t{}\n#Term\t{}\n", role(status), or_none(&status.leader), status.term);
+    match (status.rank.as_str(), status.obstacle.as_str()) {
+        ("", _) => {}
+        (rank, "") => text += &format!("#Rank\t{rank}\n"),
+        (rank, obstacle) => text += &format!("#Rank\t{rank}: {obstacle}\n"),
+    }
     if status.group_version > 0 {
         text += &format!(
             "#GroupVersion\t{}, this replica supports {}\n",

@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::answer::{Answers, ask_digest, ask_point};
-use super::rebuild::{keep_handing_over, rebuild};
+use super::rebuild::rebuild;
 use crate::change;
 use crate::raft::integrity::point::Point;
 use crate::raft::integrity::standing::{Known, Standing};
@@ -38,7 +38,6 @@ pub(in crate::raft) fn answers(replica: &RaftReplica) -> Arc<dyn raft_log::Answe
 pub(in crate::raft) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
     tasks.until_stopped("raft digest points", keep_proposing_points(Arc::clone(replica)));
     tasks.until_stopped("raft digest requests", keep_asking_for_points(Arc::clone(replica)));
-    tasks.until_stopped("raft digest transfers", keep_handing_over(Arc::clone(replica)));
     tasks.until_stopped("raft digests", keep_comparing(Arc::clone(replica)));
 }
 

@@ -3,15 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_log::Role;
 use store::StoreError;
 
 use super::answer::ask_state;
 use crate::raft::integrity::standing::Standing;
-use crate::raft::leading::disk_full::move_away;
 use crate::raft::replica::RaftReplica;
 
-/// The pause after an attempt that found no replica with a state to give, or no other leader.
+/// The pause after an attempt that found no replica with a state to give.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// The pause after a rebuild that failed: it may have read the whole log.
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
@@ -26,31 +24,6 @@ pub(super) async fn rebuild(replica: &Arc<RaftReplica>, pause: Duration) {
         if let Err(pause) = attempt(replica).await {
             tokio::time::sleep(pause).await;
         }
-    }
-}
-
-/// As long as this replica's state differs, it takes the leadership from no leader, and transfers it whenever it is elected.
-pub(super) async fn keep_handing_over(replica: Arc<RaftReplica>) {
-    let mut known = replica.applier.integrity.subscribe();
-    while known.wait_for(|known| known.status.standing.differs()).await.is_ok() {
-        replica.log.set_state_sound(false);
-        tokio::select! {
-            biased;
-            () = async { drop(known.wait_for(|known| !known.status.standing.differs()).await) } => {}
-            () = hand_over(&replica) => return,
-        }
-        replica.log.set_state_sound(true);
-    }
-}
-
-/// Returns when the log has stopped.
-async fn hand_over(replica: &RaftReplica) {
-    let mut status = replica.log.status();
-    while status.wait_for(|status| status.role == Role::Leader).await.is_ok() {
-        if let Err(error) = move_away(replica).await {
-            tracing::warn!(%error, "this replica has diverged; leadership transfer has not succeeded yet");
-        }
-        tokio::time::sleep(AGAIN_AFTER).await;
     }
 }
 

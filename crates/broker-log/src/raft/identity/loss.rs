@@ -3,18 +3,20 @@
 //!
 //! Always true: a leader that knows of a loss serves no request before the log has the owner's changes for it.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use disk::{Bug, planted};
-use raft_log::{Loss, RaftLog};
+use raft_log::Loss;
+use tokio::sync::oneshot;
 
 use crate::raft::replica::RaftReplica;
-use crate::state::entries;
+use crate::state::{Change, entries};
 use crate::{BrokerLog, LogError, Recovery};
 
 /// The changes are a leader's first. After this time with a leader, a follower need not pass the loss on.
 const FOLLOWED_FOR: Duration = Duration::from_secs(5);
+/// The pause after a change that the log has refused.
+const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 impl RaftReplica {
     /// Whether the group has begun from a copy of a store, and the owner's changes for that are not in force yet.
@@ -25,12 +27,8 @@ impl RaftReplica {
             && identity.restored_in == identity.generation
     }
 
-    /// Proposes the changes for a loss, if there was one, and keeps `on_failure` until they are in force. Returns whether there are
-    /// any.
-    pub(in crate::raft) fn respond_to_loss(
-        &self,
-        on_failure: impl Fn(&LogError) + Clone + Send + 'static,
-    ) -> bool {
+    /// Makes the changes for a loss, if there was one. Returns whether they are in force.
+    pub(in crate::raft) async fn record_loss(&self) -> bool {
         let Some(loss) = self.log.loss() else { return false };
         tracing::warn!(?loss, "the group may have lost messages that consumers have read");
         let changes = match loss {
@@ -39,76 +37,54 @@ impl RaftReplica {
             Loss::Restore if self.is_being_restored() => self.owner.reconcile(&self.store, Recovery::Restore),
             Loss::Restore => self.owner.reconcile(&self.store, Recovery::Copy),
         };
-        let entries = entries(changes);
-        let count = entries.len();
-        if count == 0 {
-            forget(&self.log);
+        for changes in entries(changes) {
+            if let Err(error) = self.change_in_term(&changes).await {
+                tracing::error!(%error, "the loss was not recorded; the next leader retries");
+                return false;
+            }
         }
-        for (number, changes) in (1..).zip(entries) {
-            let (log, on_failure) = (Arc::clone(&self.log), on_failure.clone());
-            let done = move |outcome: Result<(), LogError>| {
-                match outcome {
-                    Ok(()) if number == count => forget(&log),
-                    Ok(()) => {}
-                    Err(error) => {
-                        tracing::error!(%error, "the loss was not recorded; this leader or the next one retries");
-                        on_failure(&error);
-                    }
-                }
-                drop(on_failure);
-            };
-            self.propose(&changes, Box::new(done));
-        }
-        count > 0
+        true
     }
 
     /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/adr/0071).
-    /// Keeps `held` until that is in force, and returns whether it has proposed one.
-    pub(in crate::raft) fn prepare_succession(
-        self: &Arc<Self>,
-        term: u64,
-        held: impl Send + 'static,
-    ) -> bool {
+    pub(in crate::raft) async fn begin_epoch_for_name(&self, term: u64) {
         // Stores that return at the same addresses get those consumers before they get the name.
         let has_returned = self.log.loss().is_some()
             && self.predecessor().is_some_and(|other| other.is_unrelated_to(self.group_identity()));
         let due = (has_returned || self.is_offered_name()).then_some(term);
-        let mut prepared = self.prepared.lock();
-        if std::mem::replace(&mut prepared.epoch_proposed, due) == due {
-            return false;
-        }
-        prepared.epoch_begun = None;
-        drop(prepared);
-        if due.is_none() {
-            return false;
-        }
-        tracing::warn!("another group has had this broker name; its consumers will be moved back");
-        let replica = Arc::downgrade(self);
-        let done = move |outcome: Result<(), LogError>| {
-            if let Some(replica) = replica.upgrade() {
-                let mut prepared = replica.prepared.lock();
-                if prepared.epoch_proposed == due {
-                    let begun = outcome.ok().and(due);
-                    (prepared.epoch_proposed, prepared.epoch_begun) = (begun, begun);
-                }
+        if due.is_some() && self.prepared.lock().epoch_begun != due {
+            tracing::warn!("another group has had this broker name; its consumers will be moved back");
+            if self.change_in_term(&self.owner.reconcile(&self.store, Recovery::Succession)).await.is_err() {
+                return;
             }
-            drop(held);
-        };
-        self.propose(&self.owner.reconcile(&self.store, Recovery::Succession), Box::new(done));
-        true
+        }
+        self.prepared.lock().epoch_begun = due;
+    }
+
+    /// Makes changes, however long that takes. The log refuses them while the lease has expired, which can return in the same term.
+    pub(in crate::raft) async fn change_in_term(&self, changes: &[Change]) -> Result<(), LogError> {
+        loop {
+            let (sender, outcome) = oneshot::channel();
+            self.propose(changes, Box::new(move |outcome| drop(sender.send(outcome))));
+            match outcome.await.unwrap_or(Err(LogError::Stopping)) {
+                Err(LogError::NotLeader { .. }) => tokio::time::sleep(AGAIN_AFTER).await,
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Forgets a loss that another replica has responded to.
-    pub(in crate::raft) fn forget_settled_loss(&self, now: Instant) {
-        let is_settled = |since| now.saturating_duration_since(since) >= FOLLOWED_FOR;
+    pub(in crate::raft) async fn forget_settled_loss(&self) {
+        let is_settled = |since| self.runtime.now().saturating_duration_since(since) >= FOLLOWED_FOR;
         if self.log.loss().is_some() && self.state.followed_since().is_some_and(is_settled) {
-            forget(&self.log);
+            self.forget_loss().await;
         }
     }
-}
 
-fn forget(log: &RaftLog) {
-    if let Err(error) = log.forget_loss() {
-        tracing::warn!(%error, "failed to clear the record of a loss; a later leader may respond to it again");
+    pub(in crate::raft) async fn forget_loss(&self) {
+        let log = self.raft_log();
+        if let Err(error) = self.runtime.blocking(move || log.forget_loss()).await {
+            tracing::warn!(%error, "failed to clear the record of a loss; a later leader may respond to it again");
+        }
     }
 }

@@ -13,6 +13,8 @@ pub(in crate::raft) struct NameServers {
     pub(in crate::raft) heard: Mutex<Heard>,
     /// Notified when an answer has changed.
     pub(in crate::raft) changed: Notify,
+    /// The same for the task of a leader's term.
+    pub(in crate::raft) offer_changed: Notify,
 }
 
 #[derive(Debug)]
@@ -47,6 +49,6 @@ impl NameServers {
         let (witness, awaited) = (first_witness(&addresses), addresses.into_iter().collect());
         let (known, forgotten, standbys, silent_since) = Default::default();
         let heard = Heard { awaited, known, forgotten, standbys, silent_since, witness };
-        Self { heard: Mutex::new(heard), changed: Notify::new() }
+        Self { heard: Mutex::new(heard), changed: Notify::new(), offer_changed: Notify::new() }
     }
 }

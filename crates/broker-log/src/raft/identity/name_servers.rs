@@ -52,6 +52,7 @@ impl RaftReplica {
         self.tell_log(&mut heard);
         if was_awaited || before != known {
             self.name_servers.changed.notify_one();
+            self.name_servers.offer_changed.notify_one();
         }
     }
 

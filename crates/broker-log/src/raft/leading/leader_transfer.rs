@@ -104,7 +104,7 @@ impl RaftReplica {
 }
 
 /// Checks that this replica can take over at once: no request is served while it catches up.
-fn check_target(status: &Status, to: u64) -> Result<(), GroupError> {
+pub(super) fn check_target(status: &Status, to: u64) -> Result<(), GroupError> {
     let refused = |why: &str| Err(GroupError::Refused(format!("n{to} {why}")));
     match status.peers.iter().find(|peer| peer.node == to && peer.is_voter) {
         None => refused("is not a voter of this group"),

@@ -1,10 +1,12 @@
-//! Which replica leads, and how a term begins and ends.
+//! Which replica leads, and how a term begins and ends. `raft_rules::rank` has the rule.
 
-pub(super) mod disk_full;
+pub(super) mod hand_over;
 pub(super) mod leader_state;
 pub(super) mod leader_transfer;
-pub(super) mod machine_health;
-pub(super) mod preferred_leader;
+pub(super) mod obstacles;
+mod preferred_leader;
 pub(super) mod role;
 pub(super) mod room_search;
-pub(super) mod sick_leader;
+pub(super) mod succession;
+pub(super) mod support;
+pub(super) mod term;

@@ -1,21 +1,13 @@
-//! Transfers the leadership to the replica that `preferredLeaderIds` names, once that replica is ready for it.
+//! When a replica that `preferredLeaderIds` names is due to lead: rules without I/O.
 //!
-//! As in DLedger a leader checks once a second, keeps the leadership if it is preferred itself, and transfers it only to a replica
-//! that has nearly caught up. Always true: a replica that fell behind a moment ago, whose disk is full or that has no vote does
-//! not receive it. After each attempt this leader waits, longer each time, so that a preferred replica that fails does not take
-//! the leadership and lose it all day.
+//! As in DLedger a leader keeps the leadership if it is preferred itself, and transfers it only to a replica that has nearly caught
+//! up. After each attempt the leader waits, longer each time, so that a preferred replica that fails does not take the leadership and
+//! lose it all day.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use config::number_of;
 use raft_log::{Role, Status};
 
-use crate::raft::replica::RaftReplica;
-
-/// How often a leader checks. Source: DLedger, whose leader checks every second.
-const PERIOD: Duration = Duration::from_secs(1);
 /// A target that lacks more entries than this is not near. Under load a healthy replica lacks a few. DLedger allows 1,000.
 const BEHIND_MAX: u64 = 64;
 /// How long a target must have been near.
@@ -23,12 +15,10 @@ const NEAR_FOR: Duration = Duration::from_secs(5);
 /// How long a leader waits after an attempt; twice as long after the next, up to the maximum.
 const REST_MIN: Duration = Duration::from_secs(60);
 const REST_MAX: Duration = Duration::from_secs(3_600);
-/// How long a transfer may take; it usually takes about ten milliseconds.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(1);
 
 /// The replicas that should lead, as the current leader sees them.
 #[derive(Debug)]
-struct Preference {
+pub(super) struct Preference {
     /// Most preferred first.
     wanted: Vec<u64>,
     /// The target that is near, and since when.
@@ -38,12 +28,12 @@ struct Preference {
 }
 
 impl Preference {
-    fn new(wanted: Vec<u64>) -> Self {
+    pub(super) fn new(wanted: Vec<u64>) -> Self {
         Self { wanted, near: None, tried: None }
     }
 
     /// The replica that should take over now, if this node leads and is not preferred itself.
-    fn target(&mut self, status: &Status, me: u64, now: Instant) -> Option<u64> {
+    pub(super) fn target(&mut self, status: &Status, me: u64, now: Instant) -> Option<u64> {
         let leads = status.role == Role::Leader && status.ready;
         let near = if leads && !self.wanted.contains(&me) { self.nearest(status) } else { None };
         let since = |target| match self.near {
@@ -67,48 +57,12 @@ impl Preference {
     }
 
     /// Notes an attempt. An attempt long after the previous one starts again with the shortest wait.
-    fn note_try(&mut self, now: Instant) {
+    pub(super) fn note_try(&mut self, now: Instant) {
         let rest = match self.tried {
             Some((tried, rest)) if now < tried + 2 * rest => (2 * rest).min(REST_MAX),
             _ => REST_MIN,
         };
         (self.tried, self.near) = (Some((now, rest)), None);
-    }
-}
-
-impl RaftReplica {
-    /// How often this replica began a transfer to a preferred leader.
-    pub fn preferred_transfers(&self) -> u64 {
-        self.preferred_transfers.load(Ordering::Relaxed)
-    }
-}
-
-/// Runs until it is dropped.
-pub(in crate::raft) async fn keep_preferred_leading(replica: Arc<RaftReplica>) {
-    let wanted: Vec<u64> = replica.config.get().raft.preferred().into_iter().filter_map(number_of).collect();
-    if wanted.is_empty() {
-        return;
-    }
-    let mut preference = Preference::new(wanted);
-    loop {
-        replica.runtime.grid().sleep(PERIOD).await;
-        let status = replica.log.status().borrow().clone();
-        let Some(target) = preference.target(&status, replica.number, replica.runtime.now()) else {
-            continue;
-        };
-        // A replica that died while nothing was sent also counts as near, so the target itself must confirm that it can lead.
-        if !replica.log.able_to_lead().await.is_ok_and(|able| able.contains(&target)) {
-            tracing::debug!(target, "the preferred leader cannot lead now");
-            continue;
-        }
-        preference.note_try(replica.runtime.now());
-        replica.preferred_transfers.fetch_add(1, Ordering::Relaxed);
-        match replica.transfer_leadership(Some(target), TRANSFER_WITHIN).await {
-            Ok(()) => tracing::info!(target, "transferred leadership to the preferred replica"),
-            Err(error) => {
-                tracing::warn!(target, %error, "leadership transfer to the preferred replica failed")
-            }
-        }
     }
 }
 

@@ -1,9 +1,8 @@
-//! Whether a leader with a full disk is looking for a replica with free space. `disk_full` does the search.
+//! Whether a leader with a full disk is looking for a replica with free space. `hand_over` does the search.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use super::leader_state::{Hold, LeaderState};
 
@@ -23,16 +22,14 @@ pub(in crate::raft) enum Search {
 #[derive(Debug, Default)]
 pub(in crate::raft) struct RoomSearch {
     search: Mutex<Search>,
-    pub(in crate::raft) wanted: Notify,
 }
 
 impl RoomSearch {
-    /// Called when a send meets a full disk: holds the leader and starts the search, unless a search has already failed.
+    /// Called when a send meets a full disk: holds the leader for a search, unless one has already failed. Returns whether it holds.
     pub(in crate::raft) fn look_for_some(&self, state: &Arc<LeaderState>) -> bool {
         let mut search = self.search.lock();
         if let Search::None = *search {
             *search = Search::UnderWay { _hold: state.hold() };
-            self.wanted.notify_one();
         }
         matches!(*search, Search::UnderWay { .. })
     }

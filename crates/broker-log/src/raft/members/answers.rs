@@ -6,6 +6,7 @@ use daemon::Tasks;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use raft_log::Answering;
+use raft_rules::{Rank, rank};
 use tokio::sync::{mpsc, oneshot};
 
 use super::questions::{Fitness, Question};
@@ -53,12 +54,17 @@ async fn keep_answering(replica: Arc<RaftReplica>, mut waiting: mpsc::Receiver<A
             Question::Facts => encode(&replica.view().own),
             Question::Term => encode(&replica.log.vote_term()),
             Question::Clock => encode(&replica.runtime.unix_ms()),
-            Question::Fitness => encode(&Fitness {
-                missing_bytes: replica.missing_bytes(),
-                clock_ahead_ms: replica.clock_ahead_ms(),
-                can_serve: replica.can_serve(),
-                can_serve_reads: replica.can_serve_reads(),
-            }),
+            Question::Complaint => encode(&*replica.succession.complaint.lock()),
+            Question::Fitness => {
+                replica.review_obstacles();
+                let rank = rank(replica.log.obstacle(), false);
+                encode(&Fitness {
+                    missing_bytes: replica.missing_bytes(),
+                    clock_ahead_ms: replica.clock_ahead_ms(),
+                    can_serve: rank >= Rank::Unhealthy,
+                    can_serve_reads: rank >= Rank::ServesReads,
+                })
+            }
             Question::Retention => encode(&retention::own_report(replica).await.ok()),
         };
         drop(sender.send(answer));

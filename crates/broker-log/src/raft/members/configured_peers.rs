@@ -107,12 +107,6 @@ pub(in crate::raft) async fn take_in(replica: Arc<RaftReplica>) {
     let mut logged = BTreeSet::new();
     loop {
         replica.runtime.grid().sleep(PERIOD).await;
-        // A voter can be elected while it becomes a standby, and openraft lets it go on.
-        if replica.is_standby()
-            && let Err(error) = replica.transfer_leadership(None, PERIOD).await
-        {
-            tracing::warn!(%error, "this standby leads; leadership transfer has not succeeded yet");
-        }
         let lacking = replica.lacking(&replica.log.status().borrow());
         if lacking.is_empty() {
             continue;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use protocol::body::{RaftPeerStatus, RaftStatusBody};
 use raft_log::{GroupError, Role};
-use raft_rules::GroupIdentity;
+use raft_rules::{GroupIdentity, rank};
 
 use super::questions::Fitness;
 use super::replica_addresses::GroupFact;
@@ -16,6 +16,8 @@ use crate::{BrokerLog, Leadership, LogError, OperationError, ReplicaError, chang
 
 /// How long a leadership transfer may take; it usually takes about ten milliseconds.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
+/// How long the target of a transfer may take to say how well it would lead.
+const FITNESS_WITHIN: Duration = Duration::from_millis(500);
 /// How long a change of members is retried.
 const INSIST_FOR: Duration = Duration::from_secs(5);
 /// How long a new member may take until it votes. `mqadmin` waits ten seconds for the answer.
@@ -50,6 +52,8 @@ impl RaftReplica {
         let (integrity, identity) = (self.integrity(), self.group_identity());
         let lag = status.is_standby(self.number).then(|| self.log.lag());
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+        let cause = self.review_obstacles();
+        let obstacle = if self.state.leads() { cause } else { self.log.obstacle() };
         RaftStatusBody {
             applied: index(applied),
             applied_position: signed(applied_position),
@@ -69,8 +73,10 @@ impl RaftReplica {
             leader_silence_millis: lag.map_or(0, |lag| millis(lag.silence)),
             needs: self.needs().unwrap_or_default(),
             node: name(self.number),
+            obstacle: obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default(),
             on_probation: status.may_not_vote,
             peers: status.peers.iter().map(peer).collect(),
+            rank: rank(obstacle, self.preferred().contains(&self.number)).to_string(),
             ready: self.has_lease(),
             rebuilds: signed(integrity.rebuilds),
             role: match status.role {
@@ -205,11 +211,28 @@ impl RaftReplica {
         match to {
             _ if leader != Some(self.number) => Err(GroupError::NotLeader { leader }.into()),
             Some(to) if to == self.number => Ok(()),
-            Some(to) if let Some(why) = self.fitness_of(to).await.as_ref().and_then(why_unfit) => {
+            Some(to)
+                if let Some(why) = self.fitness_of(to, FITNESS_WITHIN).await.as_ref().and_then(why_unfit) =>
+            {
                 Err(GroupError::Refused(format!("n{to} cannot lead: {why}")).into())
             }
             to => Ok(self.transfer_leadership(to, TRANSFER_WITHIN).await?),
         }
+    }
+
+    /// Says that a preferred replica will take the leadership from the successor of this one, if that is so.
+    pub async fn undoing_of_transfer(&self) -> Option<String> {
+        let preferred = self.preferred();
+        let first = preferred.first()?;
+        let mut status = self.log.status();
+        let elected =
+            tokio::time::timeout(TRANSFER_WITHIN, status.wait_for(|status| status.leader.is_some()));
+        let leader = elected.await.ok()?.ok()?.leader.filter(|leader| !preferred.contains(leader))?;
+        Some(format!(
+            "preferredLeaderIds names n{first} and not n{leader}, so this transfer is undone once a preferred replica is healthy and \
+             has caught up: after 5 s, or after a minute or more if that has just happened. To keep n{leader} as the leader, change \
+             preferredLeaderIds."
+        ))
     }
 
     /// Lets this replica vote again, although it may lack acknowledged entries.

@@ -9,9 +9,6 @@ use serde::{Deserialize, Serialize};
 use crate::raft::replica::RaftReplica;
 use crate::state::encode;
 
-/// How long the target of a leadership transfer may take to say how well it would lead.
-const FITNESS_WITHIN: Duration = Duration::from_millis(500);
-
 /// A question; it and its answer are JSON.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(in crate::raft) enum Question {
@@ -29,6 +26,8 @@ pub(in crate::raft) enum Question {
     Facts,
     /// The answer is the term of its last vote.
     Term,
+    /// The answer is the term of a leader that the member would replace, because that leader does not respond on its client port.
+    Complaint,
 }
 
 /// How well a member would lead.
@@ -36,9 +35,9 @@ pub(in crate::raft) enum Question {
 pub(in crate::raft) struct Fitness {
     pub(in crate::raft) missing_bytes: u64,
     pub(in crate::raft) clock_ahead_ms: i64,
-    /// Whether it would serve and take messages, however unhealthy its machine is.
+    /// Whether its rank is unhealthy or better.
     pub(in crate::raft) can_serve: bool,
-    /// Whether it would serve consumers, even if its disk refuses messages.
+    /// Whether its rank is above unfit.
     pub(in crate::raft) can_serve_reads: bool,
 }
 
@@ -49,8 +48,8 @@ impl RaftReplica {
     }
 
     /// `None` if the member does not say.
-    pub(in crate::raft) async fn fitness_of(&self, node: u64) -> Option<Fitness> {
-        self.ask(node, Question::Fitness, FITNESS_WITHIN).await
+    pub(in crate::raft) async fn fitness_of(&self, node: u64, within: Duration) -> Option<Fitness> {
+        self.ask(node, Question::Fitness, within).await
     }
 
     /// `None` if the member cannot be reached, or has failed to answer.

@@ -124,8 +124,7 @@ pub(in crate::raft) async fn watch_followers(replica: Arc<RaftReplica>) {
             _ => {}
         }
         // An eviction helps only if the leader's own disk takes what the follower cannot.
-        let blocking =
-            if replica.log.has_room() { full } else { replica.follower_without_room(Admission::Move) };
+        let blocking = if replica.has_room() { full } else { replica.follower_without_room(Admission::Move) };
         let voters = replica.members(|member| member.is_voter);
         *room.eviction.lock() = blocking
             .zip(reports)

@@ -24,8 +24,9 @@ use crate::raft::clock::group_clock::GroupClock;
 use crate::raft::identity::name_server_answers::NameServers;
 use crate::raft::leading::leader_state::LeaderState;
 use crate::raft::leading::room_search::RoomSearch;
+use crate::raft::leading::succession::Succession;
 use crate::raft::members::replica_addresses::ReplicaAddresses;
-use crate::raft::replica::{GaveAway, RaftReplica};
+use crate::raft::replica::RaftReplica;
 use crate::raft::retention::group_room::GroupRoom;
 use crate::raft::retention::log_start::LogStart;
 use crate::raft::status::diagnosis::configured_facts;
@@ -176,8 +177,7 @@ impl ReplicaParts {
             in_flight: Arc::default(),
             room: RoomSearch::default(),
             reserve: self.reserve,
-            gave_away: GaveAway::default(),
-            preferred_transfers: 0.into(),
+            succession: Succession::default(),
             is_held_up: watch::Sender::new(false),
             led_elsewhere: Mutex::default(),
             history: Mutex::default(),
@@ -192,6 +192,7 @@ impl ReplicaParts {
             address: self.identity.address.into(),
             identity: self.identity,
             runtime: self.runtime,
+            network: self.network,
         })
     }
 }
