@@ -71,6 +71,12 @@ pub enum Fault {
     SlowMachine(Target),
     /// Each step of the broker's background work is slow, syncs included.
     SlowDisk(Target),
+    /// The syncs of any subset of the replicas take up to two election timeouts, votes included.
+    SlowSyncs,
+    /// The leader serves no connection on its client port, and its log runs on.
+    HangingLeader,
+    /// Producers offer a multiple of what slow disks take.
+    Overload,
     /// The disk hangs.
     HangingDisk(Target),
     /// A sync fails.

@@ -3,6 +3,7 @@
 mod bad_machine;
 mod damage;
 mod elected;
+mod gray;
 mod kind;
 mod last;
 mod local_state;
@@ -13,6 +14,7 @@ mod upload;
 
 pub use bad_machine::draw_bad_machines;
 pub(crate) use damage::{UNIT_BYTES, file_of, queues};
+pub use gray::draw_gray;
 pub use kind::{Blow, Fault, Target};
 pub use last::LastFault;
 pub use local_state::draw_local;

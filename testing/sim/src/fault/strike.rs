@@ -138,6 +138,9 @@ impl Injector {
                 let delay = Duration::from_millis(dice.between(1, 500));
                 self.on(targets, |machine| machine.runtime().delay_steps(delay));
             }
+            Fault::SlowSyncs => self.slow_syncs(targets, &mut dice),
+            Fault::HangingLeader => return self.hang_client_port(targets, lasts).await,
+            Fault::Overload => self.flood(targets, &mut dice).await,
             Fault::HangingDisk(_) => {
                 self.on(targets, |machine| machine.runtime().delay_steps(Duration::from_secs(3_600)));
             }
@@ -297,11 +300,19 @@ impl Injector {
             | Fault::Reconfigure(target)
             | Fault::ClockDrift(target)
             | Fault::ClockJump(target) => target,
-            Fault::LeaderAlone | Fault::LeaderHalfDeaf | Fault::Transfer => Target::Leader,
+            Fault::LeaderAlone | Fault::LeaderHalfDeaf | Fault::Transfer | Fault::HangingLeader => {
+                Target::Leader
+            }
+            Fault::SlowSyncs => {
+                dice.shuffle(&mut brokers);
+                brokers.truncate(1 + dice.below(brokers.len() as u64) as usize);
+                return brokers;
+            }
             Fault::Partition
             | Fault::LeaderElected
             | Fault::ElectorsPowerCut
             | Fault::SlowLinks
+            | Fault::Overload
             | Fault::Purge
             | Fault::Found => Target::All,
             Fault::SnapshotFromReplay | Fault::DamagedLogs | Fault::DamagedEnd | Fault::DamagedQueues => {

@@ -190,6 +190,11 @@ impl Scenario {
         } else if shape.is_raft() {
             faults.extend(fault::draw_lost_volume(dice.fork("lost volume"), FAULTS_MS));
         }
+        if shape.is_raft() {
+            // The other runs count on the number of their segments.
+            let may_flood = !expires && !threatens_copies && !has_backlog;
+            faults.extend(fault::draw_gray(dice.fork("gray failures"), may_flood, FAULTS_MS));
+        }
         let mut episodes = Episode::draw(dice.fork("episodes"), shape, is_async);
         if is_tiered {
             faults.extend(fault::draw_tiered(dice.fork("bucket"), shape, is_async, FAULTS_MS));

@@ -47,8 +47,11 @@ const EFFECTS: [(Effect, &str); 9] = [
         Effect::Cut,
         "Partition LeaderAlone OneWay LeaderHalfDeaf LeaderElected partition-* lossy-links reset-storm half-open",
     ),
-    (Effect::Lag, "Pause Swapping SlowLinks SlowMachine pause-* slow-links slow-leader thin-links"),
-    (Effect::SlowDisk, "SlowDisk HangingDisk fsync-slow-*"),
+    (
+        Effect::Lag,
+        "Pause Swapping HangingLeader SlowLinks SlowMachine pause-* slow-links slow-leader thin-links",
+    ),
+    (Effect::SlowDisk, "SlowDisk SlowSyncs Overload HangingDisk fsync-slow-*"),
     (Effect::FullDisk, "FullDisk Neighbour disk-full-*"),
     (Effect::Clock, FaultNote::CLOCK_JUMP),
 ];

@@ -6,6 +6,7 @@ mod disks;
 mod lasting;
 mod operator;
 mod plan;
+mod slow_disks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,6 +102,7 @@ impl Liveness {
             served = phase.serve(deleted_before, view) => served?,
         }
         phase.come_back().await?;
+        phase.slow_down().await?;
         tracing::info!(longest_pause = ?phase.canary.longest_pause(), "the liveness phase ends");
         Ok(())
     }

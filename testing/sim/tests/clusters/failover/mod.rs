@@ -4,8 +4,11 @@ mod damage;
 mod forwarding;
 mod founding;
 mod full_disks;
+mod hanging_leader;
 mod leases;
+mod overload;
 mod sick_leader;
+mod slow_disks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +65,12 @@ fn with_client(shape: Shape, test: impl AsyncFnOnce(&mut Cluster, &Wire)) {
 
 fn leader(cluster: &Cluster) -> Member {
     Member::from(cluster.leader().expect("a leader") - 1)
+}
+
+/// The latest term of a running replica.
+fn term(cluster: &Cluster) -> u64 {
+    let logs = cluster.brokers().filter_map(|machine| cluster.machine(machine).broker()?.raft_log());
+    logs.map(|log| log.status().borrow().term).max().expect("a replica runs")
 }
 
 /// Sends messages of this size to the leader.

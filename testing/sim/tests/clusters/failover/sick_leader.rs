@@ -17,14 +17,14 @@ const SECOND: Duration = Duration::from_secs(1);
 const HANGS: Duration = Duration::from_secs(3_600);
 
 /// Sends one message after the other to one replica.
-struct Producer {
+pub(super) struct Producer {
     task: JoinHandle<()>,
     acknowledged: Arc<Mutex<Vec<Instant>>>,
 }
 
 impl Producer {
     /// Returns when the disks have shown how long their syncs usually take.
-    async fn start(cluster: &Cluster, replica: u8) -> Self {
+    pub(super) async fn start(cluster: &Cluster, replica: u8) -> Self {
         let wire = Wire::new(Arc::new(cluster.view(&Runtime::simulated(1, 0))));
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let times = Arc::clone(&acknowledged);
@@ -42,7 +42,7 @@ impl Producer {
     }
 
     /// Ends it, and returns its longest time without an acknowledgement.
-    fn longest_silence(self) -> Duration {
+    pub(super) fn longest_silence(self) -> Duration {
         self.task.abort();
         let mut times = self.acknowledged.lock();
         times.push(Instant::now());
@@ -51,7 +51,7 @@ impl Producer {
 }
 
 /// The reasons for which a replica transferred the leadership, each as often as it did.
-fn reasons(cluster: &Cluster, replica: u8) -> Vec<&'static str> {
+pub(super) fn reasons(cluster: &Cluster, replica: u8) -> Vec<&'static str> {
     let counts = cluster.machine(replica).broker().expect("it runs").gave_away_for();
     counts.into_iter().flat_map(|(reason, count)| std::iter::repeat_n(reason, count as usize)).collect()
 }
@@ -73,16 +73,18 @@ fn a_leader_whose_syncs_hang_or_take_a_hundred_times_as_long_hands_over_within_a
 }
 
 #[test]
-fn the_lead_goes_to_the_only_replica_whose_disk_is_well_and_stays_there() {
+fn a_slow_leader_stays_while_the_majority_needs_a_slow_disk_anyway() {
     with_group(async |cluster, leader| {
         let producer = Producer::start(cluster, leader).await;
-        let (slow, well) = (1 + leader % 3, 1 + (leader + 1) % 3);
+        let slow = 1 + leader % 3;
         for replica in [leader, slow] {
             cluster.machine(replica).runtime().delay_steps(Duration::from_millis(100));
         }
-        assert_eq!(next_leader(cluster, leader).await.1, well);
         sleep(5 * SECOND).await;
-        assert_eq!((cluster.leader(), reasons(cluster, well)), (Some(well), Vec::new()));
+        assert_eq!((cluster.leader(), reasons(cluster, leader)), (Some(leader), Vec::new()));
+        cluster.machine(slow).runtime().delay_steps(Duration::ZERO);
+        let (took, _) = next_leader(cluster, leader).await;
+        assert!(took < 10 * SECOND, "{took:?}");
         assert!(producer.longest_silence() < SECOND);
     });
 }
@@ -165,8 +167,14 @@ fn an_elected_replica_whose_syncs_hang_hands_over_although_it_cannot_commit_its_
         Producer::start(cluster, leader).await.task.abort();
         sleep(5 * SECOND).await;
         let elected = 1 + leader % 3;
-        cluster.machine(elected).runtime().delay_steps(HANGS);
-        elect_with_one_follower(cluster, leader, elected).await;
+        // Its disk hangs from the moment at which it has its vote.
+        let log = cluster.machine(elected).broker().and_then(|broker| broker.raft_log()).expect("it runs");
+        cluster.machine(elected).runtime().delay_steps(Duration::from_millis(50));
+        let hang = async {
+            drop(log.status().wait_for(|status| status.leader == Some(elected.into())).await);
+            cluster.machine(elected).runtime().delay_steps(HANGS);
+        };
+        tokio::join!(hang, elect_with_one_follower(cluster, leader, elected));
         let (took, first_to_serve) = next_leader(cluster, 0).await;
         assert!(first_to_serve == leader && took < 10 * SECOND, "{first_to_serve} after {took:?}");
         let producer = Producer::start(cluster, leader).await;

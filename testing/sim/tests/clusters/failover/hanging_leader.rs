@@ -1,0 +1,84 @@
+//! A leader whose log runs on while its client port is dead.
+
+use std::time::Duration;
+
+use sim::world::{Cluster, Group};
+use tokio::time::sleep;
+
+use super::sick_leader::Producer;
+use super::{next_leader, term, with_group};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn hang(cluster: &Cluster, machine: u8, hangs: bool) {
+    cluster.network().set_hanging(Group::FIRST.address(machine), hangs);
+}
+
+#[test]
+fn followers_replace_a_leader_that_does_not_respond() {
+    with_group(async |cluster, leader| {
+        let producer = Producer::start(cluster, 1 + leader % 3).await;
+        let before = term(cluster);
+        hang(cluster, leader, true);
+        next_leader(cluster, leader).await;
+        sleep(20 * SECOND).await;
+        assert_eq!(term(cluster), before + 1);
+        let silence = producer.longest_silence();
+        assert!(silence < 10 * SECOND, "{silence:?}");
+    });
+}
+
+#[test]
+fn a_leader_that_responds_late_stays() {
+    with_group(async |cluster, leader| {
+        let before = term(cluster);
+        for _ in 0..10 {
+            hang(cluster, leader, true);
+            sleep(4 * SECOND).await;
+            hang(cluster, leader, false);
+            sleep(SECOND / 100).await;
+        }
+        assert_eq!((cluster.leader(), term(cluster)), (Some(leader), before));
+    });
+}
+
+#[test]
+fn a_single_follower_deposes_no_leader_and_goes_on_acknowledging() {
+    with_group(async |cluster, leader| {
+        let before = term(cluster);
+        cluster.machine_mut(1 + leader % 3).take_down();
+        hang(cluster, leader, true);
+        sleep(30 * SECOND).await;
+        assert!(cluster.machine(leader).broker().expect("it runs").has_lease());
+        assert_eq!(term(cluster), before);
+    });
+}
+
+#[test]
+fn replicas_that_reach_no_client_port_of_each_other_keep_their_leader() {
+    with_group(async |cluster, leader| {
+        let before = term(cluster);
+        cluster.brokers().for_each(|machine| hang(cluster, machine, true));
+        sleep(30 * SECOND).await;
+        assert_eq!((cluster.leader(), term(cluster)), (Some(leader), before));
+    });
+}
+
+#[test]
+fn a_preferred_leader_that_hangs_gets_the_leadership_back_only_when_it_responds() {
+    with_group(async |cluster, preferred| {
+        for number in 1..=3 {
+            cluster.machine_mut(number).configure("preferredLeaderIds", &format!("n{preferred}"));
+            cluster.machine(number).kill();
+        }
+        sleep(30 * SECOND).await;
+        assert_eq!(cluster.leader(), Some(preferred));
+        let before = term(cluster);
+        hang(cluster, preferred, true);
+        sleep(150 * SECOND).await;
+        assert_eq!(term(cluster), before + 1);
+        hang(cluster, preferred, false);
+        sleep(10 * SECOND).await;
+        assert_eq!(cluster.leader(), Some(preferred));
+    });
+}
