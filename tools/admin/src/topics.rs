@@ -73,12 +73,7 @@ pub(crate) async fn known_at(
     }
 }
 
-/// Creates or changes a topic at one broker.
-pub async fn put(session: &Session, address: &str, config: &TopicConfig) -> Result<(), AdminError> {
-    session.ask(address, put_request(config)).await.map(drop)
-}
-
-/// The request that does that.
+/// The request that creates or changes a topic at one broker.
 pub(crate) fn put_request(config: &TopicConfig) -> RemotingCommand {
     let attributes: Vec<String> = config
         .attributes

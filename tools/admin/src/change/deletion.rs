@@ -77,23 +77,16 @@ impl Draft<'_> {
         }
     }
 
-    /// Deletes RocketMQ's retry topics for POP, whose messages no lag counts.
+    /// Deletes RocketMQ's retry topics for POP whose group and topic are meant. No lag counts their messages.
     fn purge_pop_retries(&mut self, is_meant: impl Fn(&str, &str) -> bool) {
-        for topic in self.pop_retry_topics(is_meant) {
-            for own in self.holdings.iter().filter(|own| own.topics.contains_key(&topic)) {
-                self.risks.push(Risk::DeletedTopic { topic: topic.clone(), master: own.master.clone() });
-            }
-            self.purge(&topic);
-        }
-    }
-
-    /// The retry topics for POP whose group and topic are meant.
-    fn pop_retry_topics(&self, is_meant: impl Fn(&str, &str) -> bool) -> Vec<String> {
         let all = self.pop_retries.get_or_init(|| pop_retries(self.holdings));
-        all.iter()
-            .filter(|(_, (group, topic))| is_meant(group, topic))
-            .map(|(name, _)| (*name).to_owned())
-            .collect()
+        let meant = all.iter().filter(|(_, (group, topic))| is_meant(group, topic));
+        for name in Vec::from_iter(meant.map(|(name, _)| *name)) {
+            for own in self.holdings.iter().filter(|own| own.topics.contains_key(name)) {
+                self.risks.push(Risk::DeletedTopic { topic: name.to_owned(), master: own.master.clone() });
+            }
+            self.purge(name);
+        }
     }
 }
 

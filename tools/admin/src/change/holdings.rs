@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::{SEND_LIMITS, SendLimits};
-use daemon::Value;
+use daemon::{Properties, Value};
 use futures_util::future::join_all;
 use protocol::body::{
     AclInfo, Body, SubscriptionGroupConfig, SubscriptionGroupWrapper, TopicConfig, UserInfo,
@@ -135,10 +135,6 @@ impl Holdings {
         if needs.topics {
             let (all, system) = export::all_topics(session, address).await?;
             (self.topics, self.system_topics) = (all.topic_config_table, system);
-            if needs.send_limits {
-                let settings = session.settings_of(address).await?;
-                self.system_topics.extend(settings.get("msgTraceTopicName").map(str::to_owned));
-            }
         } else if let Some(name) = &needs.topic {
             self.topics
                 .extend(topics::known_at(session, address, name).await?.map(|one| (name.clone(), one)));
@@ -160,7 +156,9 @@ impl Holdings {
             }
         }
         if needs.send_limits {
-            self.send_limits = send_limits(session, &self.master).await?;
+            let settings = session.settings_of(address).await?;
+            self.system_topics.extend(settings.get("msgTraceTopicName").map(str::to_owned));
+            self.send_limits = send_limits(session, &self.master, &settings).await?;
         }
         Ok(())
     }
@@ -185,18 +183,22 @@ where
 
 /// Of a Raft group only the leader is asked: a follower's list may be old, and would replace that of the group. Slaves have their
 /// own, and may become the master.
-async fn send_limits(session: &Session, master: &Master) -> Result<Vec<(String, SendLimits)>, AdminError> {
-    let mut all = Vec::new();
-    for address in [&master.address].into_iter().chain(&master.others) {
-        let settings = match session.settings_of(address).await {
+async fn send_limits(
+    session: &Session,
+    master: &Master,
+    of_master: &Properties,
+) -> Result<Vec<(String, SendLimits)>, AdminError> {
+    let limits_in = |settings: &Properties| settings.get(SEND_LIMITS).and_then(SendLimits::parse);
+    let Some(limits) = limits_in(of_master) else { return Ok(Vec::new()) };
+    let mut all = vec![(master.address.clone(), limits)];
+    if of_master.get("enableDLegerCommitLog") == Some("true") {
+        return Ok(all);
+    }
+    for address in &master.others {
+        match session.settings_of(address).await {
             // A slave that has just stopped must not keep a change from its master.
-            Err(error) if error.is_silence() && *address != master.address => continue,
-            settings => settings?,
-        };
-        let Some(limits) = settings.get(SEND_LIMITS).and_then(SendLimits::parse) else { break };
-        all.push((address.clone(), limits));
-        if settings.get("enableDLegerCommitLog") == Some("true") {
-            break;
+            Err(error) if error.is_silence() => {}
+            settings => all.extend(limits_in(&settings?).map(|limits| (address.clone(), limits))),
         }
     }
     Ok(all)

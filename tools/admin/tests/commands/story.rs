@@ -13,10 +13,9 @@ use client::{
     MessageQueue, Producer, ProducerConfig, PushConsumer, SendResult,
 };
 use daemon::Properties;
-use protocol::body::TopicConfig;
 use protocol::header::{
-    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, EndTransactionRequestHeader,
-    PopMessageRequestHeader, PopMessageResponseHeader,
+    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, CreateTopicRequestHeader,
+    EndTransactionRequestHeader, PopMessageRequestHeader, PopMessageResponseHeader,
 };
 use protocol::message::decode_all;
 use protocol::message_id::OffsetMessageId;
@@ -41,6 +40,19 @@ struct Popped {
     body: String,
     offset: i64,
     receipt: String,
+}
+
+/// The request that creates the topic `T`.
+fn create_topic() -> RemotingCommand {
+    let header = CreateTopicRequestHeader {
+        topic: "T".into(),
+        read_queue_nums: 1,
+        write_queue_nums: 1,
+        perm: 6,
+        topic_filter_type: "SINGLE_TAG".into(),
+        ..CreateTopicRequestHeader::default()
+    };
+    RemotingCommand::request_with(RequestCode::UpdateAndCreateTopic, &header)
 }
 
 async fn start_broker(directory: &TempDir, name: &str, names: &str) -> Broker {
@@ -78,8 +90,7 @@ impl Cluster {
         let mut brokers = Vec::new();
         for name in ["a", "b"] {
             let broker = start_broker(&directory, name, &address).await;
-            let topic = TopicConfig::new("T", 1, 1, 6);
-            admin::topics::put(&session, &broker.local_addr().to_string(), &topic).await.unwrap();
+            session.ask(&broker.local_addr().to_string(), create_topic()).await.unwrap();
             brokers.push(broker);
         }
         until(async || session.brokers_of("T").await.ok().filter(|all| all.len() == 2).ok_or("no route"))
@@ -521,8 +532,7 @@ async fn the_deletion_of_a_topic_denies_no_commit_and_no_delivery() {
     assert_eq!(cluster.ask(delete).await.code, 0);
     expect().await;
 
-    let address = cluster.brokers[1].local_addr().to_string();
-    admin::topics::put(&cluster.session, &address, &TopicConfig::new("T", 1, 1, 6)).await.unwrap();
+    assert_eq!(cluster.ask(create_topic()).await.code, 0);
     expect().await;
     let namesake = cluster.send(Message::new("T", "same offset")).await;
     let consumer = cluster.consumer(cluster.config("G", "*"), |_| ConsumeOutcome::Success).await;
