@@ -30,7 +30,7 @@ function stretches(points, figure) {
 }
 
 /**
- * `points` are `[time, first, second]`, with `null` for an unknown figure; `names` name the two figures; `marks` are `{at, text}`, drawn as upright lines.
+ * `points` are `[time, first, second]`, with `null` for an unknown number; `names` name the two lines; `marks` are `{at, text}`, drawn as upright lines.
  * `spanMs` is the least time that the chart shows. The figures share the axis, so they must have one unit; a figure without a name is left out.
  * @param {{points: number[][], names: string[], marks?: {at: number, text: string}[], spanMs?: number, show?: (value: number) => string}} chart
  */

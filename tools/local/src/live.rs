@@ -16,7 +16,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// How long a replica that ended stays down: long enough to see the others continue.
 const DOWN: Duration = Duration::from_secs(5);
 
-/// Shows figures until a stop is requested, or until the name server or the last broker ends.
+/// Shows the brokers' numbers until a stop is requested, or until the name server or the last broker ends.
 pub(crate) async fn watch(cluster: &mut Cluster, screen: &Screen, shutdown: &Shutdown) -> anyhow::Result<()> {
     let names: Vec<String> = cluster.layout.brokers.iter().map(|node| node.name.clone()).collect();
     let line = screen.line();

@@ -1,6 +1,6 @@
 //! Polls every name server and broker.
 //!
-//! Always true: one late or lost answer makes the rates unknown, and the other figures older. A server counts as down when it has missed
+//! Always true: one late or lost answer makes the rates unknown, and the other numbers older. A server counts as down when it has missed
 //! several polls in a row. It stays in the view for a while after the name servers have removed it, so that the operator misses it.
 //! Requests go only to addresses that a name server has listed, and to the standbys that a listed leader has named.
 

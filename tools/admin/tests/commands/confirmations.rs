@@ -1,4 +1,4 @@
-//! A change that harms a client or a message needs `--force`, and one that harms nobody needs none.
+//! A change that harms a client or a message needs `--force`, and a harmless one does not.
 
 use std::time::Duration;
 

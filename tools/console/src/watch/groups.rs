@@ -55,7 +55,7 @@ pub(crate) struct TopicLag {
     pub consumed_to: i64,
 }
 
-/// All groups. A state that is too old is returned without its figures.
+/// All groups. A state that is too old is returned without its numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     table: RwLock<BTreeMap<String, (GroupView, Series)>>,

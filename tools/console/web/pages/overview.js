@@ -16,7 +16,7 @@ function age({ name_servers: servers }) {
   return seen > 0 && servers.every((server) => server.missed > 0) ? t("; the list of brokers is {0} old", span(ageOf(seen))) : "";
 }
 
-/** The sum of the brokers whose figures are known: at each time, what each had last by then. One whose figures stand still has fewer points. */
+/** The sum of the brokers whose numbers are known: at each time, what each had last by then. One whose numbers stand still has fewer points. */
 function sum(traffic) {
   const all = Object.values(traffic).map((points) => ({ points, next: 0 }));
   const times = new Set(all.flatMap(({ points }) => points.map(([at]) => at)));
