@@ -126,6 +126,7 @@ impl<'a> Draft<'a> {
             }
             // The values that another broker name has for itself are no model.
             let base = before.or_else(|| elsewhere.filter(|_| fields.brokers().is_empty()));
+            let fields = fields.for_broker(broker);
             let mut after = base.cloned().unwrap_or_else(|| fields.blank(name));
             for fields in defaults.as_deref().filter(|_| base.is_none()).into_iter().chain(fields.at(broker))
             {

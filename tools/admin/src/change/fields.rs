@@ -158,7 +158,7 @@ pub struct Rates {
 }
 
 /// What the fields of all kinds of resources can do.
-pub(crate) trait Fields: Default + Serialize {
+pub(crate) trait Fields: Clone + Default + Serialize {
     /// The resource as one broker has it.
     type Config: Clone + PartialEq;
 
@@ -173,6 +173,11 @@ pub(crate) trait Fields: Default + Serialize {
 
     /// Sets the fields that are named. The error says which value is not allowed.
     fn set(&self, config: &mut Self::Config) -> Result<(), String>;
+
+    /// These fields as one broker name takes them, before its own values are set.
+    fn for_broker(&self, _broker: &str) -> Self {
+        self.clone()
+    }
 
     /// These fields, and then those of one broker name.
     fn at(&self, broker: &str) -> impl Iterator<Item = &Self> {

@@ -51,6 +51,12 @@ impl Fields for TopicFields {
         TopicConfig::new(name, queues, queues, perm::READ | perm::WRITE)
     }
 
+    /// The read queues only grow, so they must never get a number that the broker name replaces.
+    fn for_broker(&self, broker: &str) -> Self {
+        let own = self.brokers.get(broker).and_then(|own| own.queues);
+        Self { queues: own.or(self.queues), ..self.clone() }
+    }
+
     fn set(&self, config: &mut TopicConfig) -> Result<(), String> {
         if let Some(queues) = self.queues {
             (config.read_queue_nums, config.write_queue_nums) = (queues.max(config.read_queue_nums), queues);

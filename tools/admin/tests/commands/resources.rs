@@ -191,3 +191,18 @@ fn only_prune_deletes_and_it_spares_the_system_and_what_is_in_use() {
     assert_eq!(pruned.out, "delete consumer group billing on a\nApplied 1 change.\n");
     assert!(!terminal.succeed("topicList", b"").contains("%DLQ%billing"));
 }
+
+#[test]
+fn the_queues_of_one_broker_name_replace_those_of_the_topic() {
+    let terminal = start(&["a", "b"]);
+    let file = "topics:\n  plain: {brokers: {a: {queues: 2}}}\n  wide: {queues: 16, brokers: {a: {queues: 2}, b: }}\n";
+    assert_eq!(terminal.apply(file, "").code, 0);
+    let all: serde_json::Value =
+        serde_json::from_str(&terminal.succeed("exportResources --json", b"")).unwrap();
+    let topics = &all["topics"];
+    let wide = &topics["wide"]["brokers"];
+    for (topic, queues) in [(&topics["plain"], 2), (&wide["a"], 2), (&wide["b"], 16)] {
+        assert!(topic["readQueueNums"] == queues && topic["writeQueueNums"] == queues, "{all}");
+    }
+    assert_eq!(terminal.apply(file, "--dryRun").code, 0);
+}
