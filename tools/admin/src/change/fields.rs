@@ -108,7 +108,12 @@ pub struct RetryPolicy {
 
 /// The fields of a user.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+#[serde(
+    default,
+    deny_unknown_fields,
+    rename_all = "camelCase",
+    expecting = "keys such as passwordEnv or passwordFile"
+)]
 pub struct UserFields {
     /// The password, which no file has.
     #[serde(skip)]

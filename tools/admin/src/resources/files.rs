@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use encoding_rs::UTF_8;
 use protocol::Secret;
 use serde::Deserialize;
@@ -32,7 +32,7 @@ pub(super) struct Places(HashMap<String, (Rc<Path>, Kind)>);
 
 /// One YAML document.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "the sections topics, groups or users")]
 struct Document {
     topics: Option<Named<TopicFields>>,
     groups: Option<Named<GroupFields>>,
@@ -54,8 +54,8 @@ impl Resources {
 
     fn add_file(&mut self, file: &Rc<Path>) -> anyhow::Result<()> {
         for document in serde_norway::Deserializer::from_str(&text_of(file)?) {
-            let document =
-                Option::<Document>::deserialize(document).with_context(|| file.display().to_string())?;
+            let document = Option::<Document>::deserialize(document)
+                .map_err(|error| anyhow!("{}: {}", file.display(), without_password(&error.to_string())))?;
             let Some(Document { topics, groups, mut users }) = document else { continue };
             for (name, fields) in users.iter_mut().flat_map(|users| &mut users.0) {
                 read_password(fields, file)
@@ -96,6 +96,19 @@ impl Places {
         }
         section.get_or_insert_default().extend(entries);
         Ok(())
+    }
+}
+
+/// The parser quotes a key or a value that it does not expect. Outside `topics` and `groups`, that may be a password.
+fn without_password(error: &str) -> String {
+    let is_harmless = error.starts_with("topics") || error.starts_with("groups");
+    let quote = ["invalid type", "unknown field"]
+        .iter()
+        .filter_map(|words| Some(error.find(words)? + words.len()))
+        .min();
+    match quote.zip(error.rfind(", expected ")) {
+        Some((start, end)) if !is_harmless => format!("{}{}", &error[..start], &error[end..]),
+        _ => error.to_owned(),
     }
 }
 

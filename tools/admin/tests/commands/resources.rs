@@ -116,7 +116,7 @@ fn a_file_with_an_error_changes_nothing_and_the_error_names_the_line() {
     let before = terminal.export();
     for (rest, expected) in [
         ("  second:\n    readQueues: 4\n", "line 4"),
-        ("  second:\n    order: maybe\n", "line 4"),
+        ("  second:\n    order: maybe\n", "\"maybe\", expected a boolean at line 4"),
         ("  first:\n", "line 3"),
         ("  second: {perm: 99}\n", "line 3: topic second: perm must be"),
         ("  second: {attributes: {message.type: fifo}}\n", "line 3: topic second: message.type must be"),
@@ -124,6 +124,13 @@ fn a_file_with_an_error_changes_nothing_and_the_error_names_the_line() {
         ("  TBW102: {queues: 1}\n", "line 3: topic TBW102 belongs to the system"),
         ("groups:\n  no blanks:\n", "line 4: consumer group no blanks"),
         ("users:\n  shop: {password: shop-secret}\n", "line 4"),
+        (
+            "users:\n  shop: shop-secret\n",
+            "users.shop: invalid type, expected keys such as passwordEnv or passwordFile at line 4",
+        ),
+        ("users:\n  shop: {password:shop-secret}\n", "line 4"),
+        ("users: shop-secret\n", "line 3"),
+        ("---\nshop-secret\n", "line 4"),
         ("users:\n  shop: {passwordEnv: NO_SUCH_VARIABLE}\n", "line 4: user shop: the variable"),
         (
             "users:\n  admin: {rules: [{resource: orders, actions: [Pub], decision: Allow}]}\n",
