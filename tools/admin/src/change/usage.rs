@@ -2,12 +2,12 @@
 //!
 //! Always true: if a broker does not tell, the change needs a confirmation too.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use protocol::body::{MessageQueue, OffsetWrapper, TopicOffset};
-use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, light, topic};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -17,14 +17,17 @@ use crate::dead_letters::DeadLetters;
 use crate::doctor::words::{one_line, several, span};
 use crate::error::AdminError;
 use crate::session::Session;
-use crate::{groups, signatures, topics};
+use crate::{groups, offsets, signatures, topics};
 
 /// A topic is in use for so long after a send.
 const IN_USE_FOR_MS: i64 = 60_000;
 /// So many risks are examined at a time.
 const CONCURRENT_MAX: usize = 16;
+/// The search for hidden queues ends after so many that have never had a message.
+const UNUSED_QUEUES_MAX: i32 = 16;
 
-type Queues = std::collections::BTreeMap<MessageQueue, TopicOffset>;
+/// By queue id.
+type Queues = BTreeMap<i32, TopicOffset>;
 
 /// A part of a plan that does harm if its resource is in use.
 #[derive(Debug)]
@@ -112,15 +115,22 @@ async fn hidden(
     ids: &Range<i32>,
 ) -> Result<Vec<String>, AdminError> {
     let mut queues = queues_at(session, address, topic).await?;
-    queues.retain(|queue, _| ids.contains(&queue.queue_id));
-    if queues.values().all(|ends| stored(ends) == 0) {
-        return Ok(Vec::new());
+    // RocketMQ 4 reports only the write queues.
+    let unreported = ids.start.max(end_of(&queues))..ids.end;
+    queues.extend(used_queues(session, address, topic, unreported).await?);
+    queues.retain(|id, _| ids.contains(id));
+    let mut harms = Vec::new();
+    // A message that has waited goes to another queue if its own is gone, so it is hidden only if all queues are.
+    if ids.start == 0 {
+        harms.extend(waiting(session, address, topic, "delayed messages").await?);
     }
-    let counts =
-        unread(session, address, topic, &queues, &topics::consumed_at(session, address, topic).await?)
-            .await?;
-    let advice = "To have them consumed, lower only the write queues until the lag is 0";
-    Ok(Vec::from_iter(counts.map(|counts| format!("this hides {counts}. {advice}"))))
+    if queues.values().any(|ends| stored(ends) > 0) {
+        let consuming = topics::consumed_at(session, address, topic).await?;
+        let counts = unread(session, address, topic, &queues, &consuming).await?;
+        let advice = "To have them consumed, lower only the write queues until the lag is 0";
+        harms.extend(counts.map(|counts| format!("this hides {counts}. {advice}")));
+    }
+    Ok(harms)
 }
 
 /// A topic that has never had a message has no keys.
@@ -146,7 +156,7 @@ async fn moved(
 }
 
 async fn topic_use(session: &Session, address: &str, topic: &str) -> Result<Vec<String>, AdminError> {
-    let queues = queues_at(session, address, topic).await?;
+    let queues = with_hidden_queues(session, address, topic).await?;
     let consuming = topics::consumed_at(session, address, topic).await?;
     let mut harms = Vec::new();
     harms.extend(
@@ -209,18 +219,25 @@ async fn unread(
     }
     let mut counts = Vec::new();
     for group in consuming {
-        let mut offsets = groups::stats_at(session, address, group, Some(topic)).await?.offset_table;
+        let rows = groups::stats_at(session, address, group, Some(topic)).await?.offset_table;
+        let mut rows = BTreeMap::from_iter(rows.into_iter().map(|(queue, row)| (queue.queue_id, row)));
         // A lite group has one row, which counts only the lite topics that it has subscribed to.
-        if offsets.keys().any(|queue| queue.queue_id < 0) {
+        if rows.keys().any(|id| *id < 0) {
             counts.push(format!("{} that lite group {group} may not have read", several(all, "message")));
             continue;
         }
-        // In a queue without an offset all messages count: the group's consumers choose where they begin. So they do in a write
-        // queue above the read queues, which has no row.
-        let at_most = |offsets: OffsetWrapper| OffsetWrapper { counted_lag: None, ..offsets }.lag();
         let mut lag = 0;
-        for (queue, ends) in queues {
-            lag += offsets.remove(queue).map_or(i64::MAX, at_most).clamp(0, stored(ends));
+        for (id, ends) in queues.iter().filter(|(_, ends)| stored(ends) > 0) {
+            // In a queue without an offset all messages count: the group's consumers choose where they begin.
+            let behind = match rows.remove(id) {
+                Some(row) => OffsetWrapper { counted_lag: None, ..row }.lag(),
+                // Only the read queues have rows.
+                None => {
+                    let queue = MessageQueue::new(topic, "", *id);
+                    ends.max_offset - offsets::consumed(session, address, group, &queue).await?.unwrap_or(0)
+                }
+            };
+            lag += behind.clamp(0, stored(ends));
         }
         counts.extend((lag > 0).then(|| format!("{} of group {group}", several(lag, "unread message"))));
     }
@@ -263,8 +280,59 @@ fn harm_of_waiting(body: &[u8], kind: &str) -> Option<String> {
     }
 }
 
+/// The queues that the broker reports for a topic.
 async fn queues_at(session: &Session, address: &str, topic: &str) -> Result<Queues, AdminError> {
-    Ok(none_if(topics::stats_at(session, address, topic).await, ResponseCode::TopicNotExist)?.offset_table)
+    let stats = none_if(topics::stats_at(session, address, topic).await, ResponseCode::TopicNotExist)?;
+    Ok(stats.offset_table.into_iter().map(|(queue, ends)| (queue.queue_id, ends)).collect())
+}
+
+/// The same, and the queues that the topic had before it was shrunk. No request lists those, so this asks for one after the other.
+async fn with_hidden_queues(session: &Session, address: &str, topic: &str) -> Result<Queues, AdminError> {
+    let mut queues = queues_at(session, address, topic).await?;
+    // A light queue has only the id 0.
+    if light::is_light(topic) {
+        return Ok(queues);
+    }
+    loop {
+        let next = end_of(&queues);
+        let ids = next..topic::QUEUES_MAX.min(next + UNUSED_QUEUES_MAX);
+        let found = used_queues(session, address, topic, ids).await?;
+        if found.is_empty() {
+            return Ok(queues);
+        }
+        queues.extend(found);
+    }
+}
+
+/// Those of these queues that have ever had a message.
+async fn used_queues(
+    session: &Session,
+    address: &str,
+    topic: &str,
+    ids: Range<i32>,
+) -> Result<Queues, AdminError> {
+    let asked = Vec::from_iter(ids.map(|id| used_queue(session, address, MessageQueue::new(topic, "", id))));
+    let found: Vec<_> = stream::iter(asked).buffered(CONCURRENT_MAX).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
+}
+
+async fn used_queue(
+    session: &Session,
+    address: &str,
+    queue: MessageQueue,
+) -> Result<Option<(i32, TopicOffset)>, AdminError> {
+    // A broker refuses the queues of a static topic that it does not have.
+    let max_offset = none_if(offsets::max(session, address, &queue).await, ResponseCode::NotLeaderForQueue)?;
+    if max_offset <= 0 {
+        return Ok(None);
+    }
+    let min_offset = offsets::min(session, address, &queue).await?.max(0);
+    Ok(Some((queue.queue_id, TopicOffset { min_offset, max_offset, last_update_timestamp: 0 })))
+}
+
+/// The id after the last queue.
+fn end_of(queues: &Queues) -> i32 {
+    queues.last_key_value().map_or(0, |(id, _)| id + 1)
 }
 
 fn stored(ends: &TopicOffset) -> i64 {

@@ -212,3 +212,61 @@ fn a_message_in_a_write_queue_above_the_read_queues_counts_as_unread() {
     terminal
         .assert_needs_force("deleteTopic -c DefaultCluster -t orders", "1 unread message of group billing");
 }
+
+#[test]
+fn a_deletion_counts_the_unread_messages_of_queues_that_a_shrink_has_hidden() {
+    let terminal = Terminal::start(&["a"], &[]);
+    terminal.succeed("updateSubGroup billing", b"");
+    for (topic, position) in [("unread", "start"), ("read", "end")] {
+        terminal.create_topic(topic, 32);
+        terminal.succeed(&format!("sendMessage -t {topic} -b a -i 12 -p first"), b"");
+        terminal.succeed(&format!("sendMessage -t {topic} -b a -i 25 -p second"), b"");
+        eventually("both are in their queues", || {
+            terminal.run(&format!("tail {topic} -e"), b"").out.lines().count() == 2
+        });
+        terminal.succeed(&format!("resetOffsetByTime -g billing -t {topic} -s {position}"), b"");
+        terminal.succeed(&format!("updateTopic {topic} -r 2 -w 2 --force"), b"");
+    }
+    terminal
+        .assert_needs_force("deleteTopic -c DefaultCluster -t unread", "2 unread messages of group billing");
+    terminal.succeed("deleteTopic -c DefaultCluster -t read", b"");
+}
+
+#[test]
+fn closing_a_topic_to_consumers_needs_force_while_delayed_messages_wait_for_it() {
+    let terminal = Terminal::start(&["a"], &[]);
+    terminal.create_topic("reminders", 2);
+    terminal.create_topic("idle", 2);
+    let client = terminal.client();
+    terminal.runtime.block_on(async {
+        let producer = Producer::start(&client, ProducerConfig::new("shop")).unwrap();
+        producer
+            .send(Message::new("reminders", "later").with_delay(Duration::from_secs(3_600)))
+            .await
+            .unwrap();
+    });
+    std::fs::write(terminal.directory.path().join("closed.yaml"), "topics:\n  reminders: {perm: 2}\n")
+        .unwrap();
+    eventually("the delayed message is listed", || {
+        terminal.run("applyResources -f closed.yaml --dryRun", b"").errors.contains("delayed messages")
+    });
+    terminal.assert_needs_force("updateTopicPerm -c DefaultCluster -t reminders -p 0", "delayed messages");
+    terminal.succeed("updateTopicPerm -c DefaultCluster -t idle -p 0", b"");
+    terminal.succeed("updateTopic reminders -r 1 -w 1 -p 4", b"");
+}
+
+#[test]
+fn deleting_a_group_or_topic_needs_force_while_rocketmqs_pop_retry_topic_has_a_message() {
+    let terminal = Terminal::start(&["a"], &[]);
+    for topic in ["orders", "refunds", "%RETRY%billing_orders", "%RETRY%billing_refunds"] {
+        terminal.create_topic(topic, 1);
+    }
+    terminal.succeed("updateSubGroup billing", b"");
+    terminal.store("%RETRY%billing_orders", 0);
+    let reason = "topic %RETRY%billing_orders on a would be deleted, and it has 1 unread message";
+    terminal.assert_needs_force("deleteTopic -c DefaultCluster -t orders", reason);
+    terminal.assert_needs_force("deleteSubGroup -c DefaultCluster -g billing", reason);
+    terminal.succeed("deleteTopic -c DefaultCluster -t refunds", b"");
+    let topics = terminal.succeed("topicList", b"");
+    assert!(topics.contains("billing_orders") && !topics.contains("refunds"), "{topics}");
+}
