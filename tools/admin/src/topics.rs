@@ -1,12 +1,14 @@
 //! Topics: their configuration at a broker, their lists and order configurations at the name server.
 
+use std::collections::BTreeMap;
+
 use config::queue_mapping;
 use daemon::suggestion;
-use protocol::body::{TopicConfig, TopicConfigSerializeWrapper, TopicList, TopicStatsTable};
+use protocol::body::{KVTable, TopicConfig, TopicConfigSerializeWrapper, TopicList, TopicStatsTable};
 use protocol::header::{
     CreateTopicRequestHeader, DeleteKVConfigRequestHeader, GetKVConfigRequestHeader,
-    GetKVConfigResponseHeader, GetTopicConfigRequestHeader, GetTopicStatsInfoRequestHeader,
-    PutKVConfigRequestHeader, QueryTopicConsumeByWhoRequestHeader,
+    GetKVConfigResponseHeader, GetKVListByNamespaceRequestHeader, GetTopicConfigRequestHeader,
+    GetTopicStatsInfoRequestHeader, PutKVConfigRequestHeader, QueryTopicConsumeByWhoRequestHeader,
 };
 use protocol::{RemotingCommand, RequestCode, ResponseCode, perm, topic};
 
@@ -166,6 +168,19 @@ pub async fn order_conf(session: &Session, topic: &str) -> Result<Option<String>
     }
 }
 
+/// The order configurations of all topics at one name server.
+pub(crate) async fn order_confs_at(
+    session: &Session,
+    address: &str,
+) -> Result<BTreeMap<String, String>, AdminError> {
+    let header = GetKVListByNamespaceRequestHeader { namespace: ORDER_NAMESPACE.into() };
+    let request = RemotingCommand::request_with(RequestCode::GetKvListByNamespace, &header);
+    match session.body_of::<KVTable>(address, request).await {
+        Err(error) if error.is(ResponseCode::QueryNotFound) => Ok(BTreeMap::new()),
+        response => Ok(response?.table),
+    }
+}
+
 /// Writes a value at every name server.
 pub async fn put_value(session: &Session, namespace: &str, key: &str, value: &str) -> Result<(), AdminError> {
     let header =
@@ -188,6 +203,12 @@ pub fn with_broker(conf: &str, broker: &str, queues: i32) -> String {
     parts.join(";")
 }
 
+/// The queues that an order configuration lists for a broker name.
+pub(crate) fn queues_in(conf: &str, broker: &str) -> i32 {
+    let own = conf.split(';').filter_map(|part| part.split_once(':')).find(|(name, _)| *name == broker);
+    own.and_then(|(_, queues)| queues.parse().ok()).unwrap_or(0)
+}
+
 /// A topic as Java shows it.
 pub fn config_text(config: &TopicConfig) -> String {
     format!(
@@ -205,7 +226,7 @@ pub fn config_text(config: &TopicConfig) -> String {
 }
 
 /// Attributes as operators type them: `+a=b,+c=d,-e`. The sign stays part of the name: the broker wants it.
-pub fn parse_attributes(typed: &str) -> std::collections::BTreeMap<String, String> {
+pub fn parse_attributes(typed: &str) -> BTreeMap<String, String> {
     let parts = typed.split(',').map(str::trim).filter(|part| !part.is_empty());
     parts
         .map(|part| part.split_once('=').unwrap_or((part, "")))

@@ -11,7 +11,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use super::error::ChangeError;
 use super::plan::Plan;
-use super::targets::{Master, Missed, Targets};
+use super::targets::{Master, Missed, NAME_SERVER, Targets};
 use crate::error::AdminError;
 use crate::session::Session;
 use crate::topics::{self, ORDER_NAMESPACE};
@@ -69,10 +69,8 @@ pub(super) struct NameServerWork {
 #[derive(Debug)]
 pub(super) struct Order {
     pub topic: String,
-    /// Whether it is created if the topic has none.
-    pub is_created: bool,
-    /// Whether the other broker names leave it, provided that none has missed the change.
-    pub is_replaced: bool,
+    /// Whether it is created if the topic has none. In a whole cluster, the other broker names then leave it.
+    pub is_set: bool,
     /// By broker name.
     pub queues: Vec<(String, i32)>,
 }
@@ -88,11 +86,12 @@ impl Plan {
         }
         work.retain(|work| !work.is_empty());
         let sent = join_all(Vec::from_iter(work.iter().map(|work| work.send(session)))).await;
-        let (mut applied, mut with_topics) = (Vec::new(), Vec::new());
+        let mut applied = Vec::new();
+        let mut without_topics = Vec::new();
         for (Work { master: Master { broker, address, .. }, .. }, (has_topics, sent)) in
             work.into_iter().zip(sent)
         {
-            with_topics.extend(has_topics.then(|| broker.clone()));
+            without_topics.extend((!has_topics).then(|| broker.clone()));
             match sent {
                 Ok(remarks) => applied.push(Applied { broker, address, remarks }),
                 Err(error) => missed.push(Missed { broker, error }),
@@ -101,12 +100,13 @@ impl Plan {
         let (mut orders, is_complete) = (Vec::new(), missed.is_empty());
         let followed = async {
             for order in &name_servers.orders {
-                orders.extend(name_servers.write_order(session, order, &with_topics, is_complete).await?);
+                orders.extend(name_servers.write_order(session, order, &without_topics, is_complete).await?);
             }
             if applied.is_empty() { Ok(()) } else { name_servers.delete_routes(session).await }
         };
         if let Err(error) = followed.await {
-            missed.push(Missed { broker: "the name server".to_owned(), error });
+            missed.retain(|one| one.broker != NAME_SERVER);
+            missed.push(Missed { broker: NAME_SERVER.to_owned(), error });
         }
         Ok(Outcome { applied, missed, orders })
     }
@@ -237,23 +237,23 @@ impl NameServerWork {
         Ok(())
     }
 
-    /// Writes the queues of these broker names, and returns that part of the order configuration.
+    /// Writes the queues of the broker names that have not refused their topics, and returns that part of the order configuration.
     async fn write_order(
         &self,
         session: &Session,
         order: &Order,
-        brokers: &[String],
+        refusing: &[String],
         is_complete: bool,
     ) -> Result<Option<String>, AdminError> {
         let mut whole = match topics::order_conf(session, &order.topic).await {
-            Ok(_) if order.is_replaced && is_complete => String::new(),
+            Ok(_) if order.is_set && is_complete && !self.is_single => String::new(),
             Ok(Some(known)) => known,
-            known if order.is_created => known?.unwrap_or_default(),
+            known if order.is_set => known?.unwrap_or_default(),
             _ => return Ok(None),
         };
         let mut part = String::new();
         for (broker, queues) in &order.queues {
-            if brokers.contains(broker) {
+            if !refusing.contains(broker) {
                 let broker = if self.is_single { session.name_of(broker).await? } else { broker.clone() };
                 part = topics::with_broker(&part, &broker, *queues);
                 whole = topics::with_broker(&whole, &broker, *queues);

@@ -55,6 +55,8 @@ pub(crate) struct Holdings {
     pub topics: BTreeMap<String, TopicConfig>,
     /// The names of the topics that belong to the system.
     pub system_topics: BTreeSet<String>,
+    /// The ordered topics for which a name server lists other write queues than this broker name has, with that number.
+    pub stale_orders: BTreeMap<String, i32>,
     pub groups: BTreeMap<String, SubscriptionGroupConfig>,
     pub users: BTreeMap<String, Account>,
     /// By address: the master's, and then those of its slaves, which have their own. Empty for a broker of RocketMQ.
@@ -115,6 +117,7 @@ impl Holdings {
             master: master.clone(),
             topics: BTreeMap::new(),
             system_topics: BTreeSet::new(),
+            stale_orders: BTreeMap::new(),
             groups: BTreeMap::new(),
             users: BTreeMap::new(),
             send_limits: Vec::new(),

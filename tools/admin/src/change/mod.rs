@@ -13,6 +13,7 @@ pub(crate) mod fields;
 mod group;
 pub(crate) mod holdings;
 pub(crate) mod named;
+mod order;
 mod plan;
 mod send_limit;
 mod targets;
@@ -25,6 +26,7 @@ use auth::PolicyType;
 use config::Limited;
 pub use error::ChangeError;
 pub use fields::{GroupFields, Rates, RetryPolicy, Rule, TopicFields, UserFields};
+pub(crate) use order::OrderConf;
 pub use plan::{Difference, Plan, Verb, Warning};
 use protocol::Secret;
 pub use targets::{Missed, Targets};
@@ -99,14 +101,14 @@ pub struct Wanted<F> {
     pub fields: F,
     /// The caller's own defaults, for a resource that no broker name has.
     pub(crate) defaults: Option<Box<F>>,
-    /// Whether a topic's order configuration at the name servers stays as it is, as with RocketMQ's `updateTopicList`.
-    pub(crate) keeps_order_conf: bool,
+    /// What happens to a topic's order configuration at the name servers.
+    pub(crate) order_conf: OrderConf,
 }
 
 impl<F> Wanted<F> {
     /// A resource with these fields.
     pub fn new(name: impl Into<String>, mode: Mode, fields: F) -> Self {
-        Self { name: name.into(), mode, fields, defaults: None, keeps_order_conf: false }
+        Self { name: name.into(), mode, fields, defaults: None, order_conf: OrderConf::Follow }
     }
 
     /// The same with other defaults for a new resource.

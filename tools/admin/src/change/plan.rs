@@ -6,8 +6,8 @@ use super::apply::{NameServerWork, Work};
 use super::draft::Draft;
 use super::error::ChangeError;
 use super::holdings::{Needs, Survey};
-use super::targets::{Missed, Targets};
-use super::{Change, Mode, usage};
+use super::targets::{Missed, NAME_SERVER, Targets};
+use super::{Change, Mode, order, usage};
 use crate::session::Session;
 
 /// The requests that make some changes. It is true when it is made, so apply it at once.
@@ -96,12 +96,15 @@ impl Plan {
     async fn in_style(
         session: &Session,
         targets: &Targets,
-        Survey { mut holdings, missed }: Survey,
+        Survey { mut holdings, mut missed }: Survey,
         changes: &[Change],
         style: Style,
     ) -> Result<Self, ChangeError> {
         for own in holdings.iter_mut().filter(|own| own.denial.is_some()) {
             super::topic::fill_from_routes(session, own, changes).await;
+        }
+        if let Err(error) = order::find_stale_orders(session, targets, &mut holdings, changes).await {
+            missed.push(Missed { broker: NAME_SERVER.to_owned(), error });
         }
         let mut draft = Draft::new(targets, &holdings, style);
         match changes.iter().try_for_each(|change| draft.add(change)) {

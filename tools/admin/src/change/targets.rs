@@ -10,6 +10,9 @@ use protocol::body::{BrokerData, ClusterInfo};
 use crate::error::AdminError;
 use crate::session::{MASTER_ID, Session, brokers_in, lost_in, lost_request, read_body};
 
+/// Stands for the name servers among the broker names that have missed a change.
+pub(super) const NAME_SERVER: &str = "the name server";
+
 /// The broker names of a change.
 #[derive(Debug, Clone)]
 pub struct Targets {

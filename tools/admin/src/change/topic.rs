@@ -7,7 +7,6 @@ use config::topic_attributes::Attribute;
 use protocol::body::{TopicConfig, TopicFilterType};
 use protocol::{perm, sys_flag, topic};
 
-use super::apply::Order;
 use super::draft::{Draft, Edit};
 use super::error::ChangeError;
 use super::fields::{Fields, TopicFields, set_attributes, set_named, signed_changes};
@@ -100,9 +99,7 @@ impl Draft<'_> {
                 self.put_send_limit(*at, Limited::Topic, name, rates)?;
             }
         }
-        if !wanted.keeps_order_conf {
-            self.follow_with_order(wanted, &edits);
-        }
+        self.put_order(wanted, &edits);
         self.note_moved_keys(name, &edits);
         Ok(())
     }
@@ -168,22 +165,6 @@ impl Draft<'_> {
             let master = self.holdings[*at].master.clone();
             self.risks.push(Risk::HiddenQueues { topic: name.clone(), master, queues });
         }
-    }
-
-    /// An existing order configuration follows the write queues. Only `updateTopic -o` creates one.
-    fn follow_with_order(&mut self, wanted: &Wanted<TopicFields>, edits: &[Edit<'_, TopicConfig>]) {
-        let is_replaced = wanted.fields.order.is_some() && !self.is_strict() && !self.targets.is_single;
-        let mut order =
-            Order { topic: wanted.name.clone(), is_created: false, is_replaced, queues: Vec::new() };
-        for Edit { at, before, after } in edits.iter().filter(|edit| edit.after.order) {
-            let is_named = wanted.fields.at(self.broker(*at)).any(|fields| fields.order.is_some());
-            let creates = is_named && !self.is_strict();
-            if creates || before.is_none_or(|known| known.write_queue_nums != after.write_queue_nums) {
-                order.is_created |= creates;
-                order.queues.push((self.broker(*at).to_owned(), after.write_queue_nums));
-            }
-        }
-        self.name_servers.orders.extend((!order.queues.is_empty()).then_some(order));
     }
 
     /// A producer chooses the queue of a key from all write queues of the route, so any change of them moves keys.

@@ -6,7 +6,7 @@ use super::changing::{FORCE, completed};
 use super::tiered_status;
 use crate::call::{Call, Command};
 use crate::change::fields::unsigned;
-use crate::change::{Change, Mode, TopicFields, Wanted};
+use crate::change::{Change, Mode, OrderConf, TopicFields, Wanted};
 use crate::options::Opt;
 use crate::output::Shown;
 use crate::session::Session;
@@ -45,7 +45,9 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         ..TopicFields::default()
     };
     let sets_reserve_time = matches!(fields.attributes.get("reserve.time"), Some(Some(_)));
-    let plan = call.plan(&[Change::Topic(Wanted::new(given.need("t"), Mode::Put, fields))]).await?;
+    let order_conf = if fields.order.is_some() { OrderConf::Set } else { OrderConf::Follow };
+    let wanted = Wanted { order_conf, ..Wanted::new(given.need("t"), Mode::Put, fields) };
+    let plan = call.plan(&[Change::Topic(wanted)]).await?;
     let config = plan.last_topic().context("no broker name can take the topic")?.clone();
     let outcome = call.apply(plan).await?;
     let masters = Vec::from_iter(outcome.applied.iter().map(|one| one.address.clone()));

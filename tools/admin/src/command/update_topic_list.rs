@@ -8,7 +8,7 @@ use super::changing::FORCE;
 use super::config_list;
 use crate::call::{Call, Command};
 use crate::change::fields::{Fields, unsigned};
-use crate::change::{Change, Mode, TopicFields, Wanted};
+use crate::change::{Change, Mode, OrderConf, TopicFields, Wanted};
 use crate::options::Opt;
 
 pub(crate) const COMMAND: Command = Command {
@@ -38,7 +38,7 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
         let fields = TopicFields { attributes: unsigned(config.attributes), ..fields };
         let defaults = TopicFields::of(&TopicConfig::default());
         let wanted = Wanted::new(config.topic_name, Mode::Put, fields).with_defaults(defaults);
-        Change::Topic(Wanted { keeps_order_conf: true, ..wanted })
+        Change::Topic(Wanted { order_conf: OrderConf::Keep, ..wanted })
     }));
     let success = |address: &str| {
         format!("submit batch of topic config to {address} success, please check the result later.")

@@ -213,3 +213,43 @@ fn the_queues_of_one_broker_name_replace_those_of_the_topic() {
     }
     assert_eq!(terminal.apply(file, "--dryRun").code, 0);
 }
+
+#[test]
+fn a_repeat_writes_the_order_configuration_that_a_name_server_has_refused() {
+    let terminal = start(&["a"]);
+    terminal.succeed("createUser -u on-call -p on-call-secret -t Super", b"");
+    terminal.succeed("updateTopic sorted -r 8 -w 2 -o true", b"");
+    let order = || terminal.succeed("updateOrderConf -t sorted -m get", b"");
+    let file = "topics:\n  sorted: {queues: 4}\n";
+    // The name server knows only the users of its own file.
+    sign_as(&terminal, "on-call");
+    let first = terminal.apply(file, "");
+    assert!(first.code == 1 && first.errors.contains("not complete on the name server"), "{first:?}");
+    assert_eq!(terminal.apply(file, "").code, 1);
+    let preview = terminal.apply(file, "--dryRun");
+    assert!(preview.code == 2 && preview.out.contains("orderConf: 2 -> 4"), "{preview:?}");
+
+    sign_as(&terminal, "admin");
+    assert_eq!(terminal.apply(file, "").code, 0);
+    assert!(order().contains("a:4"));
+    assert_eq!(terminal.apply(file, "--dryRun").code, 0);
+
+    sign_as(&terminal, "on-call");
+    assert_eq!(terminal.run("updateTopic sorted -b a -w 6", b"").code, 1);
+    sign_as(&terminal, "admin");
+    terminal.succeed("updateTopic sorted -b a -w 6", b"");
+    assert!(order().contains("a:6"));
+}
+
+#[test]
+fn an_order_configuration_that_was_written_by_hand_moves_no_key_without_force() {
+    let terminal = start(&["a"]);
+    terminal.succeed("updateTopic sorted -o true", b"");
+    terminal.succeed("updateOrderConf -t sorted -m put -v a:2", b"");
+    terminal.succeed("sendMessage -t sorted -b a -i 0 -p hello", b"");
+    eventually("the message is in its queue", || terminal.succeed("tail sorted -e", b"") == "hello\n");
+    terminal.succeed("updateTopic sorted -a +dedup.window=60", b"");
+    let refused = terminal.apply("topics:\n  sorted: {queues: 8}\n", "");
+    assert!(refused.code == 1 && refused.errors.contains("keys move"), "{refused:?}");
+    assert!(terminal.succeed("updateOrderConf -t sorted -m get", b"").contains("a:2"));
+}
