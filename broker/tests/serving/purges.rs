@@ -61,7 +61,7 @@ async fn outcome(client: &Client, halves: &[Sent]) -> Vec<String> {
     all
 }
 
-async fn by_key(client: &Client, topic: &str, key: &str) -> Vec<String> {
+pub async fn by_key(client: &Client, topic: &str, key: &str) -> Vec<String> {
     let header = QueryMessageRequestHeader {
         topic: topic.into(),
         key: key.into(),

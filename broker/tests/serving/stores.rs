@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use crate::lite_groups;
 use crate::members::voters;
 use crate::popping::{self, ANY, Ask, INVISIBLE, acknowledge, pass, pop};
+use crate::purges::by_key;
 use crate::simulated::{BEGIN_MS, MASTER, World};
 use crate::support::{Client, Served, properties, start_in, try_start_in, until, until_asked};
 use crate::tiered_restore::{restore, tiered_in};
@@ -103,21 +104,26 @@ async fn is_whole(served: &Served, notes: &[&str], is_of_group: bool) {
     .await;
 }
 
+/// Commits the half message with this queue offset and this position in the log.
+async fn commit(client: &Client, offset: usize, position: i64) {
+    let header = EndTransactionRequestHeader {
+        producer_group: "PG".into(),
+        tran_state_table_offset: offset as i64,
+        commit_log_offset: position,
+        commit_or_rollback: TRANSACTION_COMMIT,
+        msg_id: "ignored".into(),
+        ..EndTransactionRequestHeader::default()
+    };
+    assert_eq!(client.ask(RequestCode::EndTransaction, &header).await.code, 0);
+}
+
 /// One transaction is open: its producer commits it now.
 async fn has_an_open_transaction(served: &Served) {
     let (client, parts) = (served.client(), served.broker.parts());
     assert_eq!(parts.transaction_table.open(), 1);
     let halves = client.pull("Reader", "RMQ_SYS_TRANS_HALF_TOPIC", 0, 0).await.messages;
     let at = halves.iter().position(|half| half.body == "open").expect("the half message");
-    let header = EndTransactionRequestHeader {
-        producer_group: "PG".into(),
-        tran_state_table_offset: at as i64,
-        commit_log_offset: halves[at].physical as i64,
-        commit_or_rollback: TRANSACTION_COMMIT,
-        msg_id: "ignored".into(),
-        ..EndTransactionRequestHeader::default()
-    };
-    assert_eq!(client.ask(RequestCode::EndTransaction, &header).await.code, 0);
+    commit(&client, at, halves[at].physical as i64).await;
     until_asked("it is committed", async || {
         bodies(&client, "Notes", 0).await.iter().filter(|body| *body == "open").count() == 1
     })
@@ -351,6 +357,43 @@ async fn a_group_with_large_messages_opens_whole_whatever_its_max_message_size()
     let written = ["before", &"0".repeat(6 << 20), "between", &"1".repeat((16 << 20) - (64 << 10))];
     assert!(bodies(&world.client(), "Large", 0).await == written, "the bodies differ");
     broker.stop().await.expect("it stops");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_with_purged_topics_opens_whole_and_their_messages_stay_purged() {
+    /// When `write.py` stopped. Its delayed messages wait for two hours.
+    const STOPPED_MS: i64 = 1_799_156_974_472;
+    let peers = format!("n0-{MASTER}:40911");
+    let stores: [(&[u8], _); 2] = [
+        (include_bytes!("../stores/classic-purged"), CLASSIC.to_vec()),
+        (include_bytes!("../stores/raft-purged"), alone(&peers)),
+    ];
+    for (store, keys) in stores {
+        let world = World::new();
+        world.runtime.set_wall_clock_forward(STOPPED_MS + 7_140_000 - BEGIN_MS);
+        unpack(store, &*world.disk, Path::new("/store"));
+        let broker = world.start(&keys).await;
+        let client = world.client();
+        until_asked("it serves", async || bodies(&client, "%DLQ%Billing", 0).await == ["new"]).await;
+        for topic in ["Notes", "Orders", "%DLQ%Billing"] {
+            assert_eq!(by_key(&client, topic, "order").await, ["new"], "{topic}");
+        }
+        let halves = client.pull("Reader", "RMQ_SYS_TRANS_HALF_TOPIC", 0, 0).await.messages;
+        assert_eq!(halves.len(), 2);
+        for (at, half) in halves.iter().enumerate() {
+            commit(&client, at, half.physical as i64).await;
+        }
+        pass(Duration::from_secs(120)).await;
+        for (topic, expected) in [
+            ("Notes", &["new", "new half", "new level", "new timer"][..]),
+            ("Orders", &["new", "new level", "new timer"]),
+        ] {
+            let mut found = bodies(&client, topic, 0).await;
+            found.sort_unstable();
+            assert_eq!(found, expected, "{topic}");
+        }
+        broker.stop().await.expect("it stops");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

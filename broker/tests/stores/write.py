@@ -278,6 +278,25 @@ def write_passwords(program: str, directory: str, mode: str) -> None:
         stop(process, how)
 
 
+def write_purged(program: str, directory: str, mode: str) -> None:
+    """Topics that were purged and made again. One purge precedes a restart, and the others a kill."""
+    for topics, how in ((["Notes"], signal.SIGTERM), (["Orders", "%DLQ%Billing"], signal.SIGKILL)):
+        process, client = start(program, directory, mode)
+        for topic in topics:
+            for age in ("old", "new"):
+                client.topic(topic, 1)
+                client.send(topic, 0, age, dict(KEYS="order"))
+                if topic != "%DLQ%Billing":
+                    client.send(topic, 0, f"{age} level", dict(DELAY=18))
+                    client.send(topic, 0, f"{age} timer", dict(TIMER_DELAY_SEC=7200, UNIQ_KEY=f"{topic}-{age}"))
+                if topic == "Notes":
+                    client.half(f"{age} half", 0)
+                if age == "old":
+                    client.ask(215, dict(topic=topic, purge="true"))
+        stop(process, how)
+    print("stopped at", int(time.time() * 1000))
+
+
 def write_large(program: str, directory: str, mode: str) -> None:
     keys = "maxMessageSize=16777216\nmappedFileSizeCommitLog=20971520\n"
     process, client = start(program, directory, mode, more=keys)
@@ -444,6 +463,8 @@ def main():
             write_large(os.path.abspath(program), directory, mode)
         elif "passwords" in more:
             write_passwords(os.path.abspath(program), directory, mode)
+        elif "purged" in more:
+            write_purged(os.path.abspath(program), directory, mode)
         elif "moved" in more:
             write_moved(os.path.abspath(program), directory, mode)
         else:
