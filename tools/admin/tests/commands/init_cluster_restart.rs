@@ -27,10 +27,12 @@ impl Workstation {
         assert!(is_done, "{said}");
     }
 
+    fn restart_script(&self) -> String {
+        self.read("mq0/restart").replace("/run/", "machine/run/").replace("/etc/", "machine/etc/")
+    }
+
     fn restart(&self, words: &[&str]) -> (bool, String) {
-        let script =
-            self.read("mq0/restart").replace("/run/", "machine/run/").replace("/etc/", "machine/etc/");
-        self.on_machine(MACHINE, &script, words)
+        self.on_machine(MACHINE, &self.restart_script(), words)
     }
 
     fn restarts(&self, words: &[&str]) -> bool {
@@ -127,4 +129,19 @@ fn a_file_that_the_operator_corrects_meanwhile_changes_no_other_replica() {
     fs::write(workstation.0.path().join("log"), repair).unwrap();
     let (is_done, said) = workstation.restart(&[]);
     assert!(is_done && said.contains("restarted") && !said.contains("updateBrokerConfig"), "{said}");
+}
+
+#[test]
+fn a_restart_fails_if_no_name_server_lists_the_broker_any_more() {
+    for (port, is_listed) in [(9875, false), (9877, true)] {
+        let workstation = Workstation::with_running_broker();
+        workstation.edit(BROKER_A, "mq0:9876", &format!("mq0:{port}"));
+        workstation.put_files();
+        workstation.shell(&format!("touch listed; echo '{is_listed} || rm listed' > log"));
+        let functions = format!(
+            "{MACHINE}; sleep() {{ SECONDS=999; }}; mqadmin() {{ [ ! -e listed ] || echo 'a 0 mq0:10911'; }}"
+        );
+        let (is_done, said) = workstation.on_machine(&functions, &workstation.restart_script(), &[]);
+        assert_eq!((is_done, said.contains("Correct namesrvAddr")), (is_listed, !is_listed), "{said}");
+    }
 }

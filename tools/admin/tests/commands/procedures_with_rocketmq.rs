@@ -64,6 +64,34 @@ fn had_timers(state: &mut State, key: &str, value: &str) {
 }
 
 #[test]
+fn an_export_has_the_resources_of_a_broker_of_rocketmq_without_users() {
+    for version in VERSIONS {
+        let terminal = Terminal::start(&["a"], &[]);
+        let rocketmq = with_orders(&terminal, version);
+        let ended = rocketmq.run(&terminal, "exportResources --json");
+        assert_eq!(ended.code, 0, "{version}: {ended:?}");
+        let all: serde_json::Value = serde_json::from_str(&ended.out).unwrap();
+        for (section, name) in [("topics", "orders"), ("groups", "billing")] {
+            assert_eq!(Vec::from_iter(all[section].as_object().unwrap().keys()), [name], "{version}");
+        }
+    }
+}
+
+#[test]
+fn fewer_read_queues_need_force_although_rocketmq_4_reports_only_the_write_queues() {
+    let terminal = Terminal::start(&["a"], &[]);
+    let rocketmq = with_orders(&terminal, "V4_9_7");
+    rocketmq.state().topics.insert("orders".to_owned(), TopicConfig::new("orders", 4, 1, 6));
+    rocketmq.state().queues.insert(("orders".to_owned(), 2), 0..5);
+    let shrink = |queues| {
+        rocketmq.run(&terminal, &format!("updateTopic orders -b {} -r {queues}", rocketmq.address()))
+    };
+    assert_eq!(shrink(3).code, 0);
+    let refused = shrink(1);
+    assert!(refused.code == 1 && refused.errors.contains("hides 5 unread messages"), "{refused:?}");
+}
+
+#[test]
 fn a_broker_of_rocketmq_that_has_delivered_everything_is_drained_and_its_slave_closed() {
     let terminal = Terminal::start(&["a"], &[]);
     for version in VERSIONS {

@@ -179,6 +179,7 @@ impl State {
                     (0..count).map(|id| (MessageQueue::new(&name, "r", id), ends(id))).collect();
                 success.with_body(TopicStatsTable { offset_table, topic_put_tps: 0.0 }.encode())
             }
+            RequestCode::QueryTopicConsumeByWho => with_json(json!({"groupList": []})),
             RequestCode::GetMinOffset => success.with_ext("offset", &queue(id).start.to_string()),
             RequestCode::GetMaxOffset => success.with_ext("offset", &queue(id).end.to_string()),
             RequestCode::GetTimerCheckPoint => success.with_body(TIMER_NOW.to_be_bytes().to_vec()),
