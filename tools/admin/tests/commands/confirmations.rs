@@ -262,7 +262,10 @@ fn deleting_a_group_or_topic_needs_force_while_rocketmqs_pop_retry_topic_has_a_m
         terminal.create_topic(topic, 1);
     }
     terminal.succeed("updateSubGroup billing", b"");
+    // A broker takes a send to a retry topic only while a consumer group has that name.
+    terminal.succeed("updateSubGroup billing_orders", b"");
     terminal.store("%RETRY%billing_orders", 0);
+    terminal.succeed("deleteSubGroup -b a -g billing_orders -r false --force", b"");
     let reason = "topic %RETRY%billing_orders on a would be deleted, and it has 1 unread message";
     terminal.assert_needs_force("deleteTopic -c DefaultCluster -t orders", reason);
     terminal.assert_needs_force("deleteSubGroup -c DefaultCluster -g billing", reason);
