@@ -141,7 +141,32 @@ fn a_restart_fails_if_no_name_server_lists_the_broker_any_more() {
         let functions = format!(
             "{MACHINE}; sleep() {{ SECONDS=999; }}; mqadmin() {{ [ ! -e listed ] || echo 'a 0 mq0:10911'; }}"
         );
-        let (is_done, said) = workstation.on_machine(&functions, &workstation.restart_script(), &[]);
-        assert_eq!((is_done, said.contains("Correct namesrvAddr")), (is_listed, !is_listed), "{said}");
+        let restart = || workstation.on_machine(&functions, &workstation.restart_script(), &[]);
+        // A repeat must not continue with the next machine either.
+        for (is_done, said) in [restart(), restart()] {
+            assert_eq!((is_done, said.contains("Correct namesrvAddr")), (is_listed, !is_listed), "{said}");
+        }
+        workstation.shell("touch listed");
+        assert!(restart().0);
     }
+}
+
+#[test]
+fn the_restart_of_a_name_server_fails_until_it_serves_as_before() {
+    let workstation = Workstation::with_running_broker();
+    workstation.finish();
+    workstation.edit("mq0/etc/trireme/namesrv.conf", "DISABLE", "PROM");
+    workstation.init("");
+    let apply = workstation.read("apply").replace("/run/", "machine/run/");
+    let (_, step) = apply.split_once("'restart the name server' <<'END'\n").unwrap();
+    let (step, _) = step.split_once("\nEND").unwrap();
+    let restart = |serves: bool| {
+        let functions = format!(
+            "set -e; sleep() {{ :; }}; mqnamesrv() {{ :; }}; mqadmin() {{ [ -e serving ]; }}
+            systemctl() {{ if {serves}; then touch serving; else rm -f serving; fi; }}"
+        );
+        workstation.on_machine(&functions, step, &[]).0
+    };
+    assert!(restart(false), "it has never served");
+    assert_eq!([true, false, false, true].map(restart), [true, false, false, true]);
 }
