@@ -227,6 +227,54 @@ async fn a_lost_majority_shows_at_once_in_an_idle_console_and_in_a_new_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
+async fn a_replica_that_hangs_leaves_an_idle_console_its_warning() {
+    let mut site = Site::raft_group().await;
+    let port = free_port();
+    site.servers.signal("n2", Signal::STOP);
+    let metrics = format!(
+        "metricsExporterType=PROM\nmetricsPromExporterHost=127.0.0.1\nmetricsPromExporterPort={port}"
+    );
+    site.console("idle", &format!("{AS_ADMIN}\n{metrics}"));
+    until(async || has_checked(port)).await;
+    site.open("");
+    site.browser.wait_for("document.querySelector('.verdict')");
+    let first = site.browser.read("document.querySelector('.verdict').innerText");
+    assert!(first.contains("The cluster has") && first.contains("checked"), "{first}");
+    site.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
+async fn a_forgotten_broker_and_the_former_address_of_a_slave_do_not_count_as_down() {
+    let mut site = Site::masters(&["broker-a", "broker-b"]).await;
+    let slave = || {
+        format!("{SECURED}\nbrokerName=broker-a\nbrokerId=1\nbrokerRole=SLAVE\nlistenPort={}", free_port())
+    };
+    site.servers.broker("slave", &slave());
+    site.open("");
+    site.browser.wait_for(&format!("{STATES}.split(',').length === 3"));
+    site.servers.end("broker-b", Signal::TERM);
+    site.servers.end("slave", Signal::TERM);
+    site.servers.broker("slave", &slave());
+    site.browser.wait_for_text("broker-b did not respond");
+    let create = |site: &mut Site, name: &str| {
+        let request = json!({"method": "POST", "headers": {"content-type": "application/json", "x-mqconsole": "1"},
+            "body": json!({"name": name, "queues": 1}).to_string()});
+        site.browser
+            .read(&format!("fetch('/api/topic/create', {request}).then((response) => response.text())"))
+    };
+    let response = create(&mut site, "before");
+    assert!(response.contains("but not on broker-b"), "{response}");
+
+    let forget = RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-b");
+    site.session.ask(&site.servers.name_server, forget).await.unwrap();
+    site.browser.wait_for_text("The cluster is healthy");
+    assert_eq!(create(&mut site, "after"), "null");
+    site.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_failover_shows_no_lag_of_the_whole_log_and_wrong_credentials_no_verdict() {
     let mut site = Site::raft_group().await;
     site.store("broker-a", "orders", numbered(0..300)).await;
