@@ -112,7 +112,7 @@ impl Injector {
                 }
                 end = entry.at.end;
             }
-            for segment in 0..end / SEGMENT_BYTES {
+            for segment in 0..removable_segments(end, log.durable.end) {
                 let removed = log.disk.remove(&file_of(segment * SEGMENT_BYTES));
                 tracing::info!(machine = number, segment, ?removed, "a segment was removed");
             }
@@ -146,6 +146,14 @@ impl Injector {
             }
         });
     }
+}
+
+/// How many segments, counted from position 0, may be removed from a log whose entries are spare up to `spare_end`.
+///
+/// The segment with the last durable byte stays. The other replicas may have synced entries that this one has only written. If
+/// nothing but these is left, the replica cannot tell its log from a foreign one, and refuses to start (docs/adr/0060).
+fn removable_segments(spare_end: u64, durable_end: u64) -> u64 {
+    spare_end.min(durable_end.saturating_sub(1)) / SEGMENT_BYTES
 }
 
 /// An entry of a log.
@@ -264,4 +272,19 @@ fn files_in(disk: &MemDisk, directory: &Path) -> Vec<(PathBuf, u64)> {
         path => vec![(path, entry.bytes)],
     };
     disk.list(directory).unwrap_or_default().into_iter().flat_map(of_entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_segment_with_the_last_durable_byte_is_not_removed() {
+        let seventh = 6 * SEGMENT_BYTES;
+        assert_eq!(removable_segments(seventh + 900, seventh + 1_000), 6);
+        assert_eq!(removable_segments(seventh - 900, seventh + 1_000), 5);
+        assert_eq!(removable_segments(seventh + 900, seventh), 5);
+        assert_eq!(removable_segments(seventh + 900, seventh - 1_000), 5);
+        assert_eq!(removable_segments(0, 0), 0);
+    }
 }
