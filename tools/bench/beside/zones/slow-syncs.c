@@ -1,21 +1,24 @@
-// slow-syncs FILE PROGRAM [ARGUMENT]...
+// slow-syncs [--writes] FILE PROGRAM [ARGUMENT]...
 //
 // Becomes the program, and delays each of its syncs by a millisecond for each byte that the file has at that time.
+// While another process has locked the file (flock(2)), the syncs stall. With --writes, so do writes at a position.
 // The kernel reports the syncs to a child process (seccomp_unotify(2)). LD_PRELOAD would not reach a static program.
 #include <err.h>
+#include <fcntl.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stddef.h>
+#include <string.h>
+#include <sys/file.h>
 #include <sys/ioctl.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static int listener;
-static const char *file;
+static int listener, file;
 
 static void *delay(void *unused) {
     static pthread_mutex_t receiving = PTHREAD_MUTEX_INITIALIZER;
@@ -26,8 +29,10 @@ static void *delay(void *unused) {
         int is_gone = ioctl(listener, SECCOMP_IOCTL_NOTIF_RECV, &call);
         pthread_mutex_unlock(&receiving);
         if (is_gone) continue;
-        if (stat(file, &status)) err(1, "cannot read the size of %s", file);
-        usleep(status.st_size * 1000);
+        if (fstat(file, &status)) err(1, "cannot read the size of the file");
+        if (call.data.nr == SYS_fsync || call.data.nr == SYS_fdatasync) usleep(status.st_size * 1000);
+        flock(file, LOCK_SH);
+        flock(file, LOCK_UN);
         struct seccomp_notif_resp response = {.id = call.id, .flags = SECCOMP_USER_NOTIF_FLAG_CONTINUE};
         ioctl(listener, SECCOMP_IOCTL_NOTIF_SEND, &response);
     }
@@ -36,13 +41,19 @@ static void *delay(void *unused) {
 
 int main(int count, char **words) {
     enum { CONCURRENT_SYNCS_MAX = 16 };
-    if (count < 3) errx(2, "usage: slow-syncs FILE PROGRAM [ARGUMENT]...");
-    file = words[1];
+    int has_writes = count > 1 && !strcmp(words[1], "--writes");
+    count -= has_writes, words += has_writes;
+    if (count < 3) errx(2, "usage: slow-syncs [--writes] FILE PROGRAM [ARGUMENT]...");
+    if ((file = open(words[1], O_RDONLY | O_CLOEXEC)) < 0) err(1, "cannot open %s", words[1]);
     struct sock_filter rules[] = {
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
-        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fsync, 2, 0),
-        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fdatasync, 1, 0),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fsync, 6, 0),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fdatasync, 5, 0),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_pwrite64, 3, 0),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_pwritev, 2, 0),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_pwritev2, 1, 0),
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+        BPF_STMT(BPF_RET | BPF_K, has_writes ? SECCOMP_RET_USER_NOTIF : SECCOMP_RET_ALLOW),
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_USER_NOTIF),
     };
     struct sock_fprog filter = {sizeof rules / sizeof *rules, rules};
