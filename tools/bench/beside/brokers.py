@@ -48,10 +48,16 @@ def configure(directory: Path, settings: Keys) -> Path:
     return file
 
 
-def frame(code: int, fields: Keys, body: bytes = b"", flag: int = 0) -> bytes:
-    head = {"code": code, "language": "JAVA", "version": 401, "opaque": 1, "flag": flag, "extFields": fields}
+def frame(code: int, fields: Keys, body: bytes = b"", flag: int = 0, opaque: int = 1) -> bytes:
+    head = {"code": code, "language": "JAVA", "version": 401, "opaque": opaque, "flag": flag, "extFields": fields}
     header = json.dumps(head).encode()
     return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
+
+
+def send_fields(topic: str, queue: int, is_batch: bool = False, properties: str = "") -> Keys:
+    return {"producerGroup": "bench", "topic": topic, "defaultTopic": "TBW102", "defaultTopicQueueNums": 8,
+            "queueId": queue, "sysFlag": 0, "bornTimestamp": int(time.time() * 1000), "flag": 0,
+            "properties": properties, "reconsumeTimes": 0, "unitMode": False, "batch": is_batch}
 
 
 class User(NamedTuple):
@@ -86,8 +92,11 @@ class Connection:
     def ask(self, code: int, fields: Keys, body: bytes = b"") -> tuple[dict[str, Any], bytes]:
         """The header and the body of the response."""
         self.socket.sendall(frame(code, self.user.signed(fields, body) if self.user else fields, body))
+        return self.next_response()
+
+    def next_response(self) -> tuple[dict[str, Any], bytes]:
         if len(lengths := self.responses.read(8)) < 8:
-            raise ConnectionError(f"the server closed the connection instead of responding to request {code}")
+            raise ConnectionError("the server closed the connection instead of responding")
         length, header_length = struct.unpack(">II", lengths)
         response, header_length = self.responses.read(length - 4), header_length & 0xFFFFFF
         return json.loads(response[:header_length]), response[header_length:]
@@ -100,10 +109,7 @@ class Connection:
         return header.get("extFields", {}), body
 
     def send(self, topic: str, queue: int, body: bytes, is_batch: bool = False, properties: str = "") -> dict[str, str]:
-        fields = {"producerGroup": "bench", "topic": topic, "defaultTopic": "TBW102", "defaultTopicQueueNums": 8,
-                  "queueId": queue, "sysFlag": 0, "bornTimestamp": int(time.time() * 1000), "flag": 0,
-                  "properties": properties, "reconsumeTimes": 0, "unitMode": False, "batch": is_batch}
-        return self.call(SEND, fields, body)[0]
+        return self.call(SEND, send_fields(topic, queue, is_batch, properties), body)[0]
 
     def pull(self, topic: str, queue: int, offset: int) -> int:
         """Returns the next offset. A response without a message is an error."""

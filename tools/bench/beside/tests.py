@@ -1,5 +1,6 @@
 """PYTHONPATH=tools/bench python3 -B -m unittest beside.tests"""
 
+import math
 import os
 import select
 import subprocess
@@ -14,6 +15,7 @@ from unittest.mock import patch
 from beside import results, steady
 from beside.cases import CASES, floor
 from beside.cluster import Outcome, cluster_in
+from beside.gray.figures import Figures, figures_of, of_rounds, worse
 from beside.processes import CORES, Sample, limit_between
 from beside.results import PEAK, UNSTEADY, Result
 from beside.run import Cell, Run, Value, in_rounds
@@ -97,6 +99,20 @@ class Rounds(unittest.TestCase):
         compiling = (Counter({"1": number * 10**10}) for number in range(100))
         with patch.object(steady, "compiler_nanoseconds", side_effect=compiling):
             self.assertIsNone(result(*[100] * steady.LOADS_MAX))
+
+
+class GrayFailures(unittest.TestCase):
+    def test_late_and_unanswered_sends_are_not_in_time_and_a_gap_may_last_until_the_end(self) -> None:
+        sent, acknowledged = {0: 9, 1: 10, 2: 11, 3: 12, 4: 13}, {0: 10.1, 1: 10.5, 2: 11.5, 3: 15}
+        self.assertEqual(figures_of(sent, acknowledged, 10, 20), Figures(5, math.inf, 50))
+        self.assertEqual(figures_of(sent, acknowledged, 10, 12), Figures(1, 500, 100))
+
+    def test_a_build_is_worse_only_beyond_the_tolerance_or_with_a_loss_in_any_round(self) -> None:
+        baseline = Figures(1, 100, 90, 2)
+        self.assertEqual(worse(Figures(1.3, 240, 86, 3), baseline), [])
+        self.assertEqual(worse(Figures(1.5, 260, 85, 4), baseline), ["gap", "p99", "in time", "terms"])
+        self.assertEqual(worse(Figures(terms=1), Figures()), ["terms"])
+        self.assertEqual(worse(of_rounds([Figures(), Figures(gap_seconds=9, lost=1), Figures()]), Figures()), ["lost"])
 
 
 class Processes(unittest.TestCase):

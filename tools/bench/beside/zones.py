@@ -11,13 +11,18 @@ HERE = Path(__file__).resolve().parent / "zones"
 ARE_POSSIBLE = os.access("/dev/net/tun", os.W_OK)
 
 
+def compiled(name: str, directory: Path) -> Path:
+    output_of("cc", "-O2", "-pthread", HERE / f"{name}.c", "-o", directory / name)
+    return directory / name
+
+
 class Zones:
     """Gives a network namespace to each server that the cluster will start. The clients stay in that of the run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.directory = cluster.directory
         # A packet must not wait for a processor.
-        command = tied(["nice", "-n", -20, self.compiled("wire")])
+        command = tied(["nice", "-n", -20, compiled("wire", self.directory)])
         self.wire = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         cluster.stack.enter_context(self.wire)
         self.set_network()
@@ -35,10 +40,6 @@ class Zones:
             output_of(*ip, "link", "set", *device, "mtu", 9000, "txqueuelen", 10_000, "up")
             output_of(*ip, "route", "add", "10.77.0.0/29", *device, "congctl", "cubic")
 
-    def compiled(self, name: str) -> Path:
-        output_of("cc", "-O2", "-pthread", HERE / f"{name}.c", "-o", self.directory / name)
-        return self.directory / name
-
     def set_network(self, round_trip_ms: int = 0, card_mbit: int = 0) -> None:
         """By default the network has no distance and no limit."""
         assert self.wire.stdout
@@ -50,7 +51,7 @@ class Zones:
         """The command of a program whose syncs take so long, until `set_sync` changes the time."""
         (self.directory / "sync").touch()
         self.set_sync(sync_ms)
-        return [self.compiled("slow-syncs"), self.directory / "sync", program]
+        return [compiled("slow-syncs", self.directory), self.directory / "sync", program]
 
     def set_sync(self, sync_ms: int) -> None:
         os.truncate(self.directory / "sync", sync_ms)
