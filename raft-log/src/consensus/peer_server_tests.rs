@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::FutureExt;
 
 use super::*;
+use crate::membership::vote_eligibility::Past;
 use crate::net::frame::{decode_appended, encode_append};
 use crate::net::handshake::Caller;
 use crate::storage::entry_header::{EntryHeader, EntryKind};
