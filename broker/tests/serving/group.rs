@@ -440,6 +440,30 @@ async fn the_preferred_replica_comes_to_lead_as_soon_as_it_has_been_near_for_a_w
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_operator_learns_the_rank_of_each_replica_and_that_a_preferred_leader_undoes_a_transfer() {
+    let trio = Trio::start(&[("preferredLeaderIds", "n2")]).await;
+    until_asked("n2 leads", async || trio.leads(2).await).await;
+    trio.set_clock_forward(1, 60_000);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let mut ranks = Vec::new();
+    for client in trio.clients() {
+        let answer = client.call(RemotingCommand::request(RequestCode::RaftStatus)).await;
+        let status = RaftStatusBody::decode(&answer.body).expect("a status");
+        ranks.push(format!("{}/{}", status.rank, status.obstacle));
+    }
+    assert_eq!(ranks, ["healthy/", "unhealthy/its clock differs from those of its group", "preferred/"]);
+    let transfer = async |from: usize, to: &str| {
+        let request = RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", to);
+        let answer = trio.client(from).call(request).await;
+        assert_eq!(answer.code, 0, "{:?}", answer.remark);
+        answer.remark.unwrap_or_default()
+    };
+    assert!(transfer(2, "n0").await.starts_with("preferredLeaderIds names n2 and not n0"));
+    assert_eq!(transfer(0, "n2").await, "");
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_forwarded_message_is_born_where_its_client_is() {
     let trio = Trio::start(&[]).await;
     let leader = trio.leader().await;

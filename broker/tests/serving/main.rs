@@ -41,6 +41,7 @@ mod namespaces;
 mod offsets;
 mod other_machines;
 mod outdated_users;
+mod overload;
 mod peer_proofs;
 mod permissions;
 mod pop_budget;

@@ -6,7 +6,6 @@ mod founding;
 mod full_disks;
 mod hanging_leader;
 mod leases;
-mod overload;
 mod sick_leader;
 mod slow_disks;
 
