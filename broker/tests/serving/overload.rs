@@ -8,7 +8,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use tokio::time::sleep;
 
 use crate::popping::{ANY, Ask, request};
-use crate::support::{Client, commit_request, pull_header, send_request};
+use crate::support::{Client, commit_request, send_request};
 use crate::trio::Trio;
 
 const TOPIC: &str = "TopicA";

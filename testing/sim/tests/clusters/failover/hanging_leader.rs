@@ -71,6 +71,8 @@ fn a_preferred_leader_that_hangs_gets_the_leadership_back_only_when_it_responds(
             cluster.machine_mut(number).configure("preferredLeaderIds", &format!("n{preferred}"));
             cluster.machine(number).kill();
         }
+        sleep(SECOND).await;
+        cluster.start_all();
         sleep(30 * SECOND).await;
         assert_eq!(cluster.leader(), Some(preferred));
         let before = term(cluster);

@@ -25,6 +25,8 @@ fn a_group_whose_syncs_take_seconds_elects_a_leader_within_ten_of_them() {
             slow_down(cluster, cluster.brokers(), sync);
             let before = term(cluster);
             cluster.machine(leader).kill();
+            sleep(SECOND / 100).await;
+            cluster.start_all();
             let (took, _) = next_leader(cluster, 0).await;
             assert!(took < 10 * sync, "{took:?} with syncs of {sync:?}");
             assert_eq!(term(cluster), before + 1);
