@@ -35,6 +35,8 @@ pub struct TopicFields {
     pub writable: Option<bool>,
     /// Whether it is an ordered topic.
     pub order: Option<bool>,
+    /// The queues that the name servers' order configuration lists, in place of the write queues.
+    pub order_queue_nums: Option<i32>,
     /// `SINGLE_TAG` or `MULTI_TAG`.
     pub topic_filter_type: Option<String>,
     /// RocketMQ's flags for units.

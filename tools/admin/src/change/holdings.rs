@@ -55,8 +55,8 @@ pub(crate) struct Holdings {
     pub topics: BTreeMap<String, TopicConfig>,
     /// The names of the topics that belong to the system.
     pub system_topics: BTreeSet<String>,
-    /// The ordered topics for which a name server lists other write queues than this broker name has, with that number.
-    pub stale_orders: BTreeMap<String, i32>,
+    /// By topic with an order configuration: the queues that each name server lists for this broker name, if it has one.
+    pub order_queues: BTreeMap<String, Vec<Option<i32>>>,
     pub groups: BTreeMap<String, SubscriptionGroupConfig>,
     pub users: BTreeMap<String, Account>,
     /// By address: the master's, and then those of its slaves, which have their own. Empty for a broker of RocketMQ.
@@ -117,7 +117,7 @@ impl Holdings {
             master: master.clone(),
             topics: BTreeMap::new(),
             system_topics: BTreeSet::new(),
-            stale_orders: BTreeMap::new(),
+            order_queues: BTreeMap::new(),
             groups: BTreeMap::new(),
             users: BTreeMap::new(),
             send_limits: Vec::new(),

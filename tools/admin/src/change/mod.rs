@@ -26,7 +26,7 @@ use auth::PolicyType;
 use config::Limited;
 pub use error::ChangeError;
 pub use fields::{GroupFields, Rates, RetryPolicy, Rule, TopicFields, UserFields};
-pub(crate) use order::OrderConf;
+pub(crate) use order::{OrderConf, read_orders};
 pub use plan::{Difference, Plan, Verb, Warning};
 use protocol::Secret;
 pub use targets::{Missed, Targets};

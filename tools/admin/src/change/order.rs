@@ -1,4 +1,5 @@
-//! Keeps the order configuration that the name servers have for a topic in step with the topic's write queues.
+//! Keeps the order configuration that the name servers have for a topic in step with the topic's write queues, or with the
+//! `orderQueueNums` of a file.
 //!
 //! Always true: a change that names the write queues compares it at every name server, so a repeat writes what one has refused.
 
@@ -22,7 +23,7 @@ use crate::topics;
 pub(crate) enum OrderConf {
     /// It stays as it is, as with RocketMQ's `updateTopicList`.
     Keep,
-    /// If the topic has one, it follows the write queues.
+    /// If the topic has one, it follows the write queues. `order_queue_nums` replaces their number, and creates one.
     Follow,
     /// It is created or replaced, as with RocketMQ's `updateTopic -o`.
     Set,
@@ -30,49 +31,77 @@ pub(crate) enum OrderConf {
 
 impl Draft<'_> {
     pub(super) fn put_order(&mut self, wanted: &Wanted<TopicFields>, edits: &[Edit<'_, TopicConfig>]) {
-        if wanted.order_conf == OrderConf::Keep {
+        let Wanted { name, fields, order_conf, .. } = wanted;
+        if *order_conf == OrderConf::Keep {
             return;
         }
-        let is_set = wanted.order_conf == OrderConf::Set;
+        let is_stated = edits.iter().any(|edit| fields.order_queues_at(self.broker(edit.at)).is_some());
+        let exists = self.holdings.iter().any(|own| own.order_queues.contains_key(name));
+        let is_set = *order_conf == OrderConf::Set || (is_stated && !exists);
         let mut queues = Vec::new();
         for Edit { at, before, after } in edits.iter().filter(|edit| edit.after.order) {
+            let stated = fields.order_queues_at(self.broker(*at));
+            let number = stated.unwrap_or(after.write_queue_nums);
             let is_resized = before.is_none_or(|known| known.write_queue_nums != after.write_queue_nums);
-            if is_set || is_resized {
-                queues.push((self.broker(*at).to_owned(), after.write_queue_nums));
-            } else if let Some(listed) = self.holdings[*at].stale_orders.get(&wanted.name) {
-                self.record_stale_order(*at, *listed, after);
-                queues.push((self.broker(*at).to_owned(), after.write_queue_nums));
+            let listed = self.holdings[*at].order_queues.get(name).map_or(&[None][..], Vec::as_slice);
+            // A name server without a configuration differs only from a stated number.
+            let stale = listed.iter().find(|one| one.map_or(stated.is_some(), |listed| listed != number));
+            // The plan shows the new write queues already.
+            let is_following = is_resized && stated.is_none();
+            if let Some(listed) = stale.filter(|_| !is_following) {
+                self.record_order(*at, after, *listed, number);
+            }
+            if is_set || is_following || stale.is_some() {
+                queues.push((self.broker(*at).to_owned(), number));
             }
         }
         if !queues.is_empty() {
-            self.name_servers.orders.push(Order { topic: wanted.name.clone(), is_set, queues });
+            self.name_servers.orders.push(Order { topic: name.clone(), is_set, queues });
         }
     }
 
     /// Producers still choose among the listed queues, so their keys move only now.
-    fn record_stale_order(&mut self, at: usize, listed: i32, config: &TopicConfig) {
-        let TopicConfig { topic_name: name, write_queue_nums: queues, .. } = config;
-        let line = field_line(Verb::Update, "orderConf", &listed.to_string(), &queues.to_string());
-        self.record(Verb::Update, &Kind::Topic.what(name), vec![line], at);
-        self.risks.push(Risk::MovedKeys {
-            topic: name.clone(),
-            addresses: vec![self.holdings[at].master.address.clone()],
-            before: listed,
-            after: *queues,
-            is_pause: false,
-        });
+    fn record_order(&mut self, at: usize, config: &TopicConfig, listed: Option<i32>, number: i32) {
+        let shown = listed.map_or("none".to_owned(), |listed| listed.to_string());
+        let line = field_line(Verb::Update, "orderQueueNums", &shown, &number.to_string());
+        self.record(Verb::Update, &Kind::Topic.what(&config.topic_name), vec![line], at);
+        let before = listed.unwrap_or(config.write_queue_nums);
+        if before != number {
+            self.risks.push(Risk::MovedKeys {
+                topic: config.topic_name.clone(),
+                addresses: vec![self.holdings[at].master.address.clone()],
+                before,
+                after: number,
+                is_pause: false,
+            });
+        }
     }
 }
 
-/// Fills in the `stale_orders` of each broker name. Fails if a topic has an order configuration, and a name server was not read.
-pub(super) async fn find_stale_orders(
+impl TopicFields {
+    /// The `order_queue_nums` that hold at one broker name.
+    pub(super) fn order_queues_at(&self, broker: &str) -> Option<i32> {
+        self.brokers.get(broker).and_then(|own| own.order_queue_nums).or(self.order_queue_nums)
+    }
+}
+
+impl Holdings {
+    /// The queues that a topic's order configuration lists in place of the write queues. `None` if a name server has the write
+    /// queues, because the others have then missed a change.
+    pub(crate) fn other_order_queues(&self, config: &TopicConfig) -> Option<i32> {
+        let listed = self.order_queues.get(&config.topic_name).filter(|_| config.order)?;
+        listed[0].filter(|_| !listed.contains(&Some(config.write_queue_nums)))
+    }
+}
+
+/// Fills in the `order_queues` of these topics. Fails if one of them has an order configuration, and a name server was not read.
+pub(crate) async fn read_orders(
     session: &Session,
     targets: &Targets,
     holdings: &mut [Holdings],
-    changes: &[Change],
+    mut names: Vec<String>,
 ) -> Result<(), AdminError> {
-    let mut names = Vec::from_iter(changes.iter().filter_map(compared_topic));
-    names.retain(|name| holdings.iter().any(|own| own.topics.get(*name).is_some_and(|config| config.order)));
+    names.retain(|name| holdings.iter().any(|own| own.topics.get(name).is_some_and(|config| config.order)));
     if names.is_empty() {
         return Ok(());
     }
@@ -82,29 +111,27 @@ pub(super) async fn find_stale_orders(
         join_all(Vec::from_iter(addresses.iter().map(|address| topics::order_confs_at(session, address))))
             .await;
     let tables = Vec::from_iter(read.iter().flatten());
-    names.retain(|name| tables.first().is_some_and(|table| table.contains_key(*name)));
+    names.retain(|name| tables.first().is_some_and(|table| table.contains_key(name)));
     if names.is_empty() {
         return Ok(());
     }
-    for Holdings { master, topics: configs, stale_orders, .. } in holdings {
+    for Holdings { master, order_queues, .. } in holdings {
         let broker =
             if targets.is_single { session.name_of(&master.address).await? } else { master.broker.clone() };
-        for (name, config) in names.iter().filter_map(|name| configs.get_key_value(*name)) {
-            let confs = tables.iter().filter_map(|table| table.get(name));
-            let stale = confs
-                .map(|conf| topics::queues_in(conf, &broker))
-                .find(|listed| *listed != config.write_queue_nums);
-            stale_orders.extend(stale.map(|listed| (name.clone(), listed)));
+        for name in &names {
+            let listed = tables.iter().map(|table| Some(topics::queues_in(table.get(name)?, &broker)));
+            order_queues.insert(name.clone(), listed.collect());
         }
     }
     read.into_iter().try_for_each(|table| table.map(drop))
 }
 
-/// An operator may have chosen other queues with `updateOrderConf`. A change that names no write queues leaves them.
-fn compared_topic(change: &Change) -> Option<&str> {
+/// An operator may have chosen other queues with `updateOrderConf`. A change that names no queues to write leaves them.
+pub(super) fn compared_topic(change: &Change) -> Option<String> {
     let Change::Topic(Wanted { name, fields, order_conf: OrderConf::Follow, .. }) = change else {
         return None;
     };
     let mut all = fields.brokers.values().chain([fields]);
-    all.any(|fields| fields.queues.is_some() || fields.write_queue_nums.is_some()).then_some(name.as_str())
+    all.any(|fields| fields.queues.or(fields.write_queue_nums).or(fields.order_queue_nums).is_some())
+        .then(|| name.clone())
 }

@@ -103,7 +103,8 @@ impl Plan {
         for own in holdings.iter_mut().filter(|own| own.denial.is_some()) {
             super::topic::fill_from_routes(session, own, changes).await;
         }
-        if let Err(error) = order::find_stale_orders(session, targets, &mut holdings, changes).await {
+        let compared = Vec::from_iter(changes.iter().filter_map(order::compared_topic));
+        if let Err(error) = order::read_orders(session, targets, &mut holdings, compared).await {
             missed.push(Missed { broker: NAME_SERVER.to_owned(), error });
         }
         let mut draft = Draft::new(targets, &holdings, style);

@@ -84,7 +84,7 @@ impl Draft<'_> {
         edits.retain(|edit| edit.before.is_some() || !is_static(&edit.after) || !self.has_topic(name));
         Self::check_new(what, *mode, &edits)?;
         for edit in &edits {
-            self.check_topic(edit).map_err(|reason| ChangeError::invalid(what, reason))?;
+            self.check_topic(edit, fields).map_err(|reason| ChangeError::invalid(what, reason))?;
             self.record_edit::<TopicFields>(what, edit, &TopicFields::default().blank(name));
             if edit.is_change() || !self.is_strict() {
                 self.warn_if_unread(edit.at);
@@ -119,13 +119,19 @@ impl Draft<'_> {
     }
 
     /// Refuses what a broker would, before any other resource of the plan has changed.
-    fn check_topic(&self, Edit { before, after, .. }: &Edit<'_, TopicConfig>) -> Result<(), String> {
+    fn check_topic(&self, edit: &Edit<'_, TopicConfig>, fields: &TopicFields) -> Result<(), String> {
+        let Edit { at, before, after } = edit;
         if before.is_none() {
             topic::validate(&after.topic_name).map_err(|error| error.to_string())?;
+        }
+        let order_queues = fields.order_queues_at(self.broker(*at));
+        if order_queues.is_some() && !after.order {
+            return Err("orderQueueNums needs order: true".to_owned());
         }
         for (field, value, max) in [
             ("readQueueNums", after.read_queue_nums, topic::QUEUES_MAX),
             ("writeQueueNums", after.write_queue_nums, topic::QUEUES_MAX),
+            ("orderQueueNums", order_queues.unwrap_or(0), topic::QUEUES_MAX),
             ("perm", after.perm, PERM_MAX),
         ] {
             if !(0..=max).contains(&value) {

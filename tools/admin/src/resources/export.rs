@@ -10,9 +10,10 @@ use serde_json::{Map, Value};
 use crate::call::{Call, Command};
 use crate::change::fields::{Fields, shown};
 use crate::change::holdings::{Holdings, Needs, Survey};
-use crate::change::{GroupFields, Missed, Rates, Targets, TopicFields, UserFields};
+use crate::change::{GroupFields, Missed, Rates, Targets, TopicFields, UserFields, read_orders};
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::warn;
 
 pub(crate) const COMMAND: Command = Command {
     name: "exportResources",
@@ -47,12 +48,18 @@ struct Export<'a> {
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let targets = Targets::of(call.session, call.given.value("c")).await?;
-    let survey = Survey::read(call.session, &targets, &Needs::all()).await?;
+    let mut survey = Survey::read(call.session, &targets, &Needs::all()).await?;
+    let names = Vec::from_iter(survey.topic_names().into_iter().map(str::to_owned));
+    if let Err(error) = read_orders(call.session, &targets, &mut survey.holdings, names).await {
+        warn(&format!("a name server has not shown its order configurations: {error}"));
+    }
     let export = Export {
         topics: section(&survey, survey.topic_names(), |own, name| {
+            let config = own.topics.get(name)?;
             Some(TopicFields {
+                order_queue_nums: own.other_order_queues(config),
                 send_limit: rates(own, Limited::Topic, name),
-                ..TopicFields::of(own.topics.get(name)?)
+                ..TopicFields::of(config)
             })
         }),
         groups: section(&survey, survey.group_names(), |own, name| own.groups.get(name).map(GroupFields::of)),

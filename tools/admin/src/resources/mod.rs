@@ -1,7 +1,6 @@
 //! `exportResources` and `applyResources`: the topics, consumer groups, users and rules of a cluster as YAML files.
 //!
-//! Always true: an export holds no password, and applying it changes nothing at the brokers. It only completes an order
-//! configuration that differs from its topic's write queues.
+//! Always true: an export holds no password, and applying it changes nothing.
 
 pub(crate) mod apply;
 pub(crate) mod export;

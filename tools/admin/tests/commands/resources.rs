@@ -118,6 +118,8 @@ fn a_file_with_an_error_changes_nothing_and_the_error_names_the_line() {
         ("  second:\n    readQueues: 4\n", "line 4"),
         ("  second:\n    order: maybe\n", "\"maybe\", expected a boolean at line 4"),
         ("  first:\n", "line 3"),
+        ("  second: {orderQueueNums: 2}\n", "line 3: topic second: orderQueueNums needs order: true"),
+        ("  second: {order: true, orderQueueNums: -1}\n", "line 3: topic second: orderQueueNums must be"),
         ("  second: {perm: 99}\n", "line 3: topic second: perm must be"),
         ("  second: {attributes: {message.type: fifo}}\n", "line 3: topic second: message.type must be"),
         ("  second: {brokers: {z: {}}}\n", "line 3: topic second: the cluster has no broker name z"),
@@ -227,7 +229,7 @@ fn a_repeat_writes_the_order_configuration_that_a_name_server_has_refused() {
     assert!(first.code == 1 && first.errors.contains("not complete on the name server"), "{first:?}");
     assert_eq!(terminal.apply(file, "").code, 1);
     let preview = terminal.apply(file, "--dryRun");
-    assert!(preview.code == 2 && preview.out.contains("orderConf: 2 -> 4"), "{preview:?}");
+    assert!(preview.code == 2 && preview.out.contains("orderQueueNums: 2 -> 4"), "{preview:?}");
 
     sign_as(&terminal, "admin");
     assert_eq!(terminal.apply(file, "").code, 0);
@@ -249,7 +251,29 @@ fn an_order_configuration_that_was_written_by_hand_moves_no_key_without_force() 
     terminal.succeed("sendMessage -t sorted -b a -i 0 -p hello", b"");
     eventually("the message is in its queue", || terminal.succeed("tail sorted -e", b"") == "hello\n");
     terminal.succeed("updateTopic sorted -a +dedup.window=60", b"");
-    let refused = terminal.apply("topics:\n  sorted: {queues: 8}\n", "");
-    assert!(refused.code == 1 && refused.errors.contains("keys move"), "{refused:?}");
+    for key in ["queues", "orderQueueNums"] {
+        let refused = terminal.apply(&format!("topics:\n  sorted: {{{key}: 8}}\n"), "");
+        assert!(refused.code == 1 && refused.errors.contains("keys move"), "{refused:?}");
+    }
     assert!(terminal.succeed("updateOrderConf -t sorted -m get", b"").contains("a:2"));
+}
+
+#[test]
+fn an_export_keeps_an_order_configuration_that_was_written_by_hand() {
+    for (by_hand, copied) in [("b:2;a:2", "a:2;b:2"), ("a:8;b:3", "a:8;b:3"), ("a:8", "a:8;b:0")] {
+        let [source, target] = [(); 2].map(|()| Terminal::start(&["a", "b"], &[]));
+        let has_order = |terminal: &Terminal, conf: &str| {
+            terminal.succeed("updateOrderConf -t sorted -m get", b"").contains(&format!("[{conf}]"))
+        };
+        source.succeed("updateTopic sorted -o true", b"");
+        source.succeed(&format!("updateOrderConf -t sorted -m put -v {by_hand}"), b"");
+        let export = source.export();
+        assert_eq!(source.apply(&export, "").out, "The cluster is as the files say.\n", "{export}");
+        assert!(has_order(&source, by_hand));
+
+        assert_eq!(target.apply(&export, "").code, 0);
+        assert_eq!(target.export(), export);
+        assert!(has_order(&target, copied));
+        assert_eq!(target.apply(&export, "--dryRun").code, 0);
+    }
 }
