@@ -21,7 +21,9 @@ use crate::{groups, offsets, signatures, topics};
 
 /// A topic is in use for so long after a send.
 const IN_USE_FOR_MS: i64 = 60_000;
-/// So many risks are examined at a time.
+/// So many risks are examined at a time. A broker refuses more than 8 searches for delayed messages at once, from all its clients.
+const RISKS_MAX: usize = 6;
+/// So many queues of one topic are asked for at a time.
 const CONCURRENT_MAX: usize = 16;
 /// The search for hidden queues ends after so many that have never had a message.
 const UNUSED_QUEUES_MAX: i32 = 16;
@@ -67,7 +69,7 @@ pub(super) enum Risk {
 /// A warning for each risk that would do harm.
 pub(super) async fn warnings(session: &Session, risks: &[Risk]) -> Vec<Warning> {
     let examined = Vec::from_iter(risks.iter().map(|risk| risk.warning(session)));
-    let found: Vec<Option<String>> = stream::iter(examined).buffered(CONCURRENT_MAX).collect().await;
+    let found: Vec<Option<String>> = stream::iter(examined).buffered(RISKS_MAX).collect().await;
     found.into_iter().flatten().map(|text| Warning { text, needs_confirmation: true }).collect()
 }
 

@@ -277,3 +277,12 @@ fn an_export_keeps_an_order_configuration_that_was_written_by_hand() {
         assert_eq!(target.apply(&export, "--dryRun").code, 0);
     }
 }
+
+#[test]
+fn pruning_many_unused_resources_needs_no_force() {
+    let terminal = Terminal::start(&["a"], &[]);
+    let names = String::from_iter((0..40).map(|number| format!("  unused-{number}:\n")));
+    assert_eq!(terminal.apply(&format!("topics:\n{names}groups:\n{names}"), "").code, 0);
+    let pruned = terminal.apply("topics:\n  kept:\ngroups: {}\n", "--prune");
+    assert!(pruned.code == 0 && pruned.out.ends_with("Applied 81 changes.\n"), "{pruned:?}");
+}
