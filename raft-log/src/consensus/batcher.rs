@@ -93,8 +93,7 @@ impl Batcher {
 
     /// Refuses the records that have waited too long. Called before each batch, and with each heartbeat.
     pub(crate) fn refuse_late(&self) {
-        // An entry waits for one sync or for two, depending on the moment of its write.
-        let commit_time = self.commit_time() * 2;
+        let commit_time = self.commit_time();
         let late = self.queue.lock().take_late(self.replica.runtime.now(), commit_time);
         late.into_iter().for_each(|proposal| proposal.ticket.done(Err(ProposeError::Late)));
     }
@@ -220,21 +219,16 @@ impl Batcher {
     }
 
     /// Takes the next batch, up to the limits. If it is not worth an entry yet, `submit_queued` wakes the task when it is.
-    fn take_batch(&self, load: Load) -> Option<ProposedBatch> {
+    fn take_batch(&self, mut load: Load) -> Option<ProposedBatch> {
         // No more proposals come after a stop.
-        let load = if self.is_stopping.load(Ordering::Acquire) {
-            Load { proposals: 0, commands: 0, ..load }
-        } else {
-            load
-        };
+        if self.is_stopping.load(Ordering::Acquire) {
+            (load.records.proposals, load.commands.proposals) = (0, 0);
+        }
         self.refuse_late();
         let mut queue = self.queue.lock();
-        if !queue.is_worth_a_batch(load) {
-            queue.wanted = Some(load);
-            return None;
-        }
-        queue.wanted = None;
-        let (kind, batch, arrived) = queue.take()?;
+        let taken = queue.take(load);
+        queue.wanted = taken.is_none().then_some(load);
+        let (kind, batch, arrived) = taken?;
         drop(queue);
         self.replica.log.stages.queue.add(self.replica.runtime.now() - arrived);
         Some(ProposedBatch::new(kind, batch))

@@ -38,12 +38,17 @@ pub(super) struct InFlight {
 /// The entries that count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Load {
-    pub(super) entries: usize,
-    pub(super) proposals: usize,
-    /// The system commands among the proposals.
-    pub(super) commands: usize,
+    pub(super) records: LaneLoad,
+    pub(super) commands: LaneLoad,
     /// When the oldest of them stops counting, if that needs no commit.
     pub(super) falls_at: Option<Instant>,
+}
+
+/// The entries of one kind that count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct LaneLoad {
+    pub(super) entries: usize,
+    pub(super) proposals: usize,
 }
 
 impl Pipeline {
@@ -84,13 +89,14 @@ impl Pipeline {
                 .entries
                 .front()
                 .is_none_or(|oldest| now < oldest.submitted + self.latency.max(round_trip) * 2);
-        let mut counted = self.entries.iter().filter(|entry| !is_open || now < entry.submitted + cost);
-        Load {
-            entries: counted.clone().count(),
-            proposals: counted.clone().map(|entry| entry.proposals).sum(),
-            commands: counted.clone().filter(|entry| entry.is_command).map(|entry| entry.proposals).sum(),
-            falls_at: counted.next().filter(|_| is_open).map(|oldest| oldest.submitted + cost),
+        let mut load = Load::default();
+        for entry in self.entries.iter().filter(|entry| !is_open || now < entry.submitted + cost) {
+            let lane = if entry.is_command { &mut load.commands } else { &mut load.records };
+            lane.entries += 1;
+            lane.proposals += entry.proposals;
+            load.falls_at = load.falls_at.or(is_open.then_some(entry.submitted + cost));
         }
+        load
     }
 }
 
@@ -112,7 +118,8 @@ mod tests {
     fn an_entry_holds_the_next_one_back_for_its_cost_and_not_for_the_round_trip() {
         let start = Instant::now();
         let load = |ms| pipeline(1, start).load(start + MS * ms, MS * 10, 100);
-        assert_eq!(load(1), Load { entries: 1, proposals: 5, commands: 0, falls_at: Some(start + MS * 2) });
+        let records = LaneLoad { entries: 1, proposals: 5 };
+        assert_eq!(load(1), Load { records, falls_at: Some(start + MS * 2), ..Load::default() });
         assert_eq!(load(2), Load::default());
     }
 
@@ -153,7 +160,8 @@ mod tests {
             [(2, 13, 0, 100), (ENTRIES_MAX, 5, 10, 100), (2, 5, 10, 2), (2, 36, 10, 100)]
         {
             let load = pipeline(entries, start).load(start + MS * age_ms, MS * round_trip_ms, bytes_max);
-            assert_eq!(load, Load { entries, proposals: entries * 5, commands: 0, falls_at: None });
+            let records = LaneLoad { entries, proposals: entries * 5 };
+            assert_eq!(load, Load { records, ..Load::default() });
         }
     }
 }

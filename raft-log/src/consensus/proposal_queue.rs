@@ -1,14 +1,14 @@
 //! The proposals that wait for an entry: which of them share the next one, and which have waited too long. Rules without I/O.
 //!
-//! Always true: records keep their order, and so do system commands. No command overtakes a record. Records overtake a command only
-//! together with an older record, so that a mix of both kinds still fills its entries.
+//! Always true: records keep their order, and so do system commands. No command overtakes a record. Each kind has its own places in
+//! the pipeline, and records overtake a command that waits for one, so that commands take nothing from the capacity for records.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Buf;
 
-use crate::consensus::pipeline::Load;
+use crate::consensus::pipeline::{LaneLoad, Load};
 use crate::storage::batch::{Batch, Proposal};
 use crate::storage::entry_header::EntryKind;
 
@@ -84,16 +84,27 @@ impl ProposalQueue {
         self.records.waiting.len() + self.commands.waiting.len()
     }
 
-    /// Whether to submit a batch beside this load. Each entry costs all replicas the same system calls and wake-ups, whatever its
-    /// size. So a batch that is smaller than the load waits for more proposals, or until the load falls. Commands wait only for
-    /// other commands.
-    pub(super) fn is_worth_a_batch(&self, load: Load) -> bool {
-        let records = self.records.waiting.len();
-        load.entries < self.limits.in_flight_max
-            && (records >= load.proposals.clamp(1, self.limits.records_max as usize)
-                || self.records.bytes >= self.limits.bytes_max
-                || self.commands.waiting.len() >= load.commands.clamp(1, self.limits.records_max as usize)
-                || self.commands.bytes >= SHARED_COMMAND_BYTES_MAX)
+    /// The kind of the batch to submit beside this load, if any. Each entry costs all replicas the same system calls and wake-ups,
+    /// whatever its size. So a batch that is smaller than the load of its kind waits for more proposals, or until that load falls.
+    fn next_kind(&self, load: Load) -> Option<EntryKind> {
+        let Limits { in_flight_max, records_max, bytes_max, .. } = self.limits;
+        let has_place =
+            |lane: &Lane, load: LaneLoad| !lane.waiting.is_empty() && load.entries < in_flight_max;
+        let is_due = |lane: &Lane, load: LaneLoad, bytes_max: usize| {
+            has_place(lane, load)
+                && (lane.waiting.len() >= load.proposals.min(records_max as usize) || lane.bytes >= bytes_max)
+        };
+        if !is_due(&self.records, load.records, bytes_max)
+            && !is_due(&self.commands, load.commands, SHARED_COMMAND_BYTES_MAX)
+        {
+            return None;
+        }
+        if self.commands.first_number() < self.records.first_number()
+            && has_place(&self.commands, load.commands)
+        {
+            return Some(EntryKind::System);
+        }
+        has_place(&self.records, load.records).then_some(EntryKind::Records)
     }
 
     pub(super) fn push(&mut self, kind: EntryKind, proposal: Proposal, now: Instant) {
@@ -118,17 +129,18 @@ impl ProposalQueue {
         let was_empty = std::mem::take(&mut self.was_empty);
         // The first proposal has the task set its timer. A later one may come before that timer, which counts milliseconds.
         let is_due = |falls_at: Instant| was_empty || now >= falls_at;
-        let is_awaited =
-            self.wanted.is_some_and(|load| self.is_worth_a_batch(load) || load.falls_at.is_some_and(is_due));
+        let is_awaited = self
+            .wanted
+            .is_some_and(|load| self.next_kind(load).is_some() || load.falls_at.is_some_and(is_due));
         if is_awaited {
             self.wanted = None;
         }
         is_awaited
     }
 
-    /// Takes the next entry's proposals, with the time at which the first of them arrived.
-    pub(super) fn take(&mut self) -> Option<(EntryKind, Batch, Instant)> {
-        if self.commands.first_number() < self.records.first_number() {
+    /// Takes the proposals of the entry to submit beside this load, with the time at which the first of them arrived.
+    pub(super) fn take(&mut self, load: Load) -> Option<(EntryKind, Batch, Instant)> {
+        if self.next_kind(load)? == EntryKind::System {
             let first = self.commands.pop_if(|_| true)?;
             Some((EntryKind::System, self.with_commands(first.proposal), first.arrived))
         } else {
@@ -172,17 +184,16 @@ impl ProposalQueue {
         Batch { proposals }
     }
 
-    /// Takes the records whose proposers no longer wait. While there are more records than can be in flight, it also takes those whose
-    /// proposers will give up before a commit that takes `commit_time`: younger records make better use of the disks.
+    /// Takes the oldest records as long as they [are late](Self::is_late). A commit takes `commit_time`.
     pub(super) fn take_late(&mut self, now: Instant, commit_time: Duration) -> Vec<Proposal> {
         let mut late = Vec::new();
         let mut kept = Vec::new();
         loop {
-            let given_up_by = if self.has_backlog() { now + commit_time } else { now };
-            let wait_max = self.limits.wait_max;
-            let Some(first) = self.records.pop_if(|first| first.arrived + wait_max <= given_up_by) else {
-                break;
-            };
+            let is_late =
+                self.records.waiting.front().is_some_and(|first| {
+                    self.is_late(now.saturating_duration_since(first.arrived), commit_time)
+                });
+            let Some(first) = self.records.pop_if(|_| is_late) else { break };
             if first.proposal.ticket.is_awaited() { late.push(first.proposal) } else { kept.push(first) }
         }
         for waiting in kept.into_iter().rev() {
@@ -192,12 +203,20 @@ impl ProposalQueue {
         late
     }
 
-    fn has_backlog(&self) -> bool {
-        let Limits { in_flight_max, bytes_max, records_max, .. } = self.limits;
+    /// Whether to refuse the oldest record, which has waited for this long. While more records wait than can be in flight, younger ones
+    /// make better use of the disks: its proposer may give up before the commit, or the disks cannot take all of them in time.
+    fn is_late(&self, waited: Duration, commit_time: Duration) -> bool {
+        let Limits { in_flight_max, bytes_max, records_max, wait_max, .. } = self.limits;
         let count = self.records.waiting.len();
-        count > in_flight_max
-            && (self.records.bytes > in_flight_max * bytes_max
-                || count > in_flight_max * records_max as usize)
+        let entries =
+            self.records.bytes.div_ceil(bytes_max).max(count.div_ceil(records_max as usize)).min(count);
+        if entries <= in_flight_max {
+            return waited >= wait_max;
+        }
+        // An entry waits for one sync or for two, depending on the moment of its write.
+        let slow_commit = commit_time * 5 / 2;
+        let all_committed = commit_time.saturating_mul((entries / in_flight_max) as u32);
+        waited + slow_commit >= wait_max || all_committed > wait_max
     }
 
     /// Empties the queue.

@@ -40,7 +40,13 @@ fn proposal(bytes: &[u8], is_awaited: bool) -> Proposal {
 }
 
 fn load(proposals: usize) -> Load {
-    Load { proposals, ..Load::default() }
+    Load { records: LaneLoad { entries: 0, proposals }, ..Load::default() }
+}
+
+impl ProposalQueue {
+    fn is_worth_a_batch(&self, load: Load) -> bool {
+        self.next_kind(load).is_some()
+    }
 }
 
 fn queue_of(count: usize, bytes: usize, kind: EntryKind) -> ProposalQueue {
@@ -56,7 +62,7 @@ fn entries(queue: &mut ProposalQueue) -> Vec<String> {
     let body = |(_, batch, _): (EntryKind, Batch, Instant)| {
         batch.proposals.iter().map(|proposal| String::from_utf8_lossy(&proposal.records)).collect()
     };
-    std::iter::from_fn(|| queue.take()).map(body).collect()
+    std::iter::from_fn(|| queue.take(load(0))).map(body).collect()
 }
 
 #[test]
@@ -76,7 +82,28 @@ fn a_full_batch_does_not_wait_and_a_command_waits_only_for_other_commands() {
     assert!(queue_of(8, 1, Records).is_worth_a_batch(load(1000)));
     assert!(queue_of(2, 50, Records).is_worth_a_batch(load(1000)));
     assert!(queue_of(1, 1, System).is_worth_a_batch(load(1000)));
-    assert!(!queue_of(1, 1, System).is_worth_a_batch(Load { commands: 2, ..load(2) }));
+    let commands = LaneLoad { entries: 1, proposals: 2 };
+    assert!(!queue_of(1, 1, System).is_worth_a_batch(Load { commands, ..load(0) }));
+}
+
+#[test]
+fn commands_and_records_take_no_place_in_the_pipeline_from_each_other() {
+    let full = LaneLoad { entries: LIMITS.in_flight_max, proposals: 1000 };
+    let mut queue = queue_of(1, 1, System);
+    queue.push(Records, proposal(b"r", true), Instant::now());
+    assert_eq!(queue.next_kind(load(0)), Some(System));
+    assert_eq!(queue.next_kind(Load { records: full, ..load(0) }), Some(System));
+    assert_eq!(queue.next_kind(Load { commands: full, ..load(0) }), Some(Records));
+    assert_eq!(queue.next_kind(Load { records: full, commands: full, falls_at: None }), None);
+}
+
+#[test]
+fn a_command_waits_behind_a_record_that_has_no_place() {
+    let mut queue = queue_of(1, 1, Records);
+    queue.push(System, proposal(b"#a", true), Instant::now());
+    let records = LaneLoad { entries: LIMITS.in_flight_max, proposals: 4 };
+    assert_eq!(queue.next_kind(Load { records, ..load(0) }), None);
+    assert_eq!(queue.next_kind(load(5)), Some(Records));
 }
 
 #[test]
@@ -137,4 +164,11 @@ fn a_backlog_loses_the_records_that_would_be_committed_too_late_and_still_fills_
     assert!(queue.take_late(Instant::now(), SECOND / 2).is_empty());
     assert_eq!(queue.take_late(Instant::now(), 2 * SECOND).len(), 5);
     assert_eq!(entries(&mut queue).len(), LIMITS.in_flight_max);
+}
+
+#[test]
+fn a_backlog_keeps_only_the_records_that_the_disks_can_take_in_time() {
+    let mut queue = queue_of(40, 100, Records);
+    assert!(queue.take_late(Instant::now(), SECOND / 5).is_empty());
+    assert_eq!(queue.take_late(Instant::now(), SECOND / 2).len(), 21);
 }

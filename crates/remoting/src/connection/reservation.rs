@@ -7,20 +7,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::Mutex;
 
 use super::Connection;
 
 /// Responses wait while more bytes than this are queued or reserved.
-const CONGESTED_BYTES: usize = 16 << 20;
-/// How often the next response looks whether the peer has read the others.
-const PERIOD: Duration = Duration::from_millis(1);
+const CONGESTED_BYTES: usize = 24 << 20;
+/// A response up to this size passes those that wait, until `SMALL_CONGESTED_BYTES` are queued or reserved.
+const SMALL_BYTES: usize = 16 << 10;
+const SMALL_CONGESTED_BYTES: usize = 32 << 20;
+/// How often the next response looks whether the peer has read the others. The period grows while it waits.
+const PERIOD_MIN: Duration = Duration::from_millis(1);
+const PERIOD_MAX: Duration = Duration::from_millis(50);
 
 /// The reservations of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
-    bytes: AtomicUsize,
-    turn: Arc<Mutex<()>>,
+    /// The bytes of those that need not wait.
+    granted: AtomicUsize,
+    /// Held by the first one that waits.
+    turn: Mutex<()>,
 }
 
 /// Room for one response. It is dropped when that is queued.
@@ -28,38 +34,59 @@ pub(super) struct Reservations {
 pub struct Reservation {
     connection: Arc<Connection>,
     bytes: usize,
-    must_wait: bool,
-    turn: Option<OwnedMutexGuard<()>>,
+    is_granted: bool,
 }
 
 impl Connection {
     /// Reserves room for a response of this size.
     pub fn reserve(&self, bytes: usize) -> Reservation {
         let connection = self.this.upgrade().expect("a connection in use is alive");
-        let ahead = self.reservations.bytes.fetch_add(bytes, Relaxed) + self.queued_bytes();
-        Reservation { connection, bytes, must_wait: ahead > CONGESTED_BYTES, turn: None }
+        let Reservations { granted, turn } = &self.reservations;
+        let ahead = granted.load(Relaxed) + self.queued_bytes();
+        let has_room = if bytes <= SMALL_BYTES {
+            ahead <= SMALL_CONGESTED_BYTES
+        } else {
+            ahead <= CONGESTED_BYTES && turn.try_lock().is_ok()
+        };
+        if has_room {
+            granted.fetch_add(bytes, Relaxed);
+        }
+        Reservation { connection, bytes, is_granted: has_room }
     }
 }
 
 impl Reservation {
     /// Whether the connection is congested, so that the response has to wait for [`Self::until_due`].
     pub fn must_wait(&self) -> bool {
-        self.must_wait
+        !self.is_granted
     }
 
     /// Waits until earlier responses have left, so that the connection reads requests again in between. Also returns when it closes.
     pub async fn until_due(&mut self) {
-        let connection = &self.connection;
-        self.turn = Some(Arc::clone(&connection.reservations.turn).lock_owned().await);
-        while connection.queued_bytes() > connection.limits.pause_bytes && !connection.is_closed() {
-            tokio::time::sleep(PERIOD).await;
+        if self.is_granted {
+            return;
         }
-        self.must_wait = false;
+        let connection = &self.connection;
+        let Reservations { granted, turn } = &connection.reservations;
+        let _turn = turn.lock().await;
+        let is_congested = || {
+            connection.queued_bytes() > connection.limits.pause_bytes
+                || granted.load(Relaxed) > CONGESTED_BYTES
+        };
+        let mut period = PERIOD_MIN;
+        while is_congested() && !connection.is_closed() {
+            tokio::time::sleep(period).await;
+            period = (period * 9 / 8).min(PERIOD_MAX);
+        }
+        granted.fetch_add(self.bytes, Relaxed);
+        self.is_granted = true;
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.connection.reservations.bytes.fetch_sub(self.bytes, Relaxed);
+        if self.is_granted {
+            self.connection.reservations.granted.fetch_sub(self.bytes, Relaxed);
+        }
     }
 }
