@@ -143,7 +143,7 @@ const ENDPOINT: (&str, &str) = (
 /// The same for a replica: its parts, the struct that holds them, what works on that, and its start.
 const REPLICA: (&str, &str) = (
     "crates/broker-log/src/raft",
-    "keys group_room answered in_flight leader_state room_search succession preferred_leader group_clock group_history \
+    "keys group_room answered in_flight leader_state room_search succession group_clock group_history \
      name_server_answers log_start version_table replica_addresses state_file snapshot derived_state integrity role apply stamper \
      replica size_limits questions read_fence noted loss leader_transfer group_view group_identity name_servers diagnosis peer_proofs \
      obstacles membership configured_peers founding rejoining clock_comparison hand_over support term retention comparison answers \

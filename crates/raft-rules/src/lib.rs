@@ -8,6 +8,7 @@ mod founding;
 mod identity;
 mod known_group;
 mod machine_health;
+mod preference;
 mod quorum;
 mod rank;
 mod rejoining;
@@ -23,6 +24,7 @@ pub use founding::{Bootstrap, Founder, NotFounded, Standbys, may_found, welcomes
 pub use identity::{GroupIdentity, LogEnd, Mark, second_of};
 pub use known_group::{Claim, KnownGroup, Objection, ReplacedGroup, Verdict, Witness};
 pub use machine_health::{EXAMINATION_PERIOD, Finding, MachineHealth, Symptoms};
+pub use preference::Preference;
 pub use quorum::Quorum;
 pub use rank::{Obstacle, Rank, rank, successors};
 pub use rejoining::{RejoinStep, Seat};

@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use raft_log::{GroupError, PeerStatus};
-use raft_rules::{Obstacle, Quorum, Rank, rank, successors};
+use raft_log::{GroupError, PeerStatus, Role, Status};
+use raft_rules::{Obstacle, Preference, Quorum, Rank, rank, successors};
 
 use super::leader_transfer::check_target;
-use super::preferred_leader::Preference;
 use super::room_search::Search;
 use crate::raft::replica::RaftReplica;
 
@@ -34,7 +33,7 @@ pub(in crate::raft) async fn keep_handing_over(replica: Arc<RaftReplica>) {
         let _ = tokio::time::timeout_at(due.into(), replica.succession.wanted.notified()).await;
         let cause = replica.review_obstacles();
         let status = replica.log.status().borrow().clone();
-        let preferred = preference.target(&status, replica.number, replica.runtime.now());
+        let preferred = preference.target(replica.number, |node| lacks(&status, node), replica.runtime.now());
         let Some(obstacle) = cause else {
             logged = None;
             replica.room.end(Search::None);
@@ -57,6 +56,13 @@ pub(in crate::raft) async fn keep_handing_over(replica: Arc<RaftReplica>) {
             }
         }
     }
+}
+
+/// How many entries a voter lacks, as a leader that has begun its term knows it.
+fn lacks(status: &Status, node: u64) -> Option<u64> {
+    let leads = status.role == Role::Leader && status.ready;
+    let peer = status.peers.iter().find(|peer| leads && peer.node == node && peer.is_voter)?;
+    Some(status.last.unwrap_or(0).saturating_sub(peer.matched?))
 }
 
 impl RaftReplica {

@@ -4,7 +4,6 @@ pub(super) mod hand_over;
 pub(super) mod leader_state;
 pub(super) mod leader_transfer;
 pub(super) mod obstacles;
-mod preferred_leader;
 pub(super) mod role;
 pub(super) mod room_search;
 pub(super) mod succession;
