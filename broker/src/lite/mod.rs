@@ -13,6 +13,7 @@ mod feature;
 mod floor;
 mod group_state;
 mod inspection;
+mod reading;
 mod receive;
 mod repeat;
 mod reset;

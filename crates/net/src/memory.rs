@@ -4,25 +4,24 @@
 //! when the link is restored, as with TCP. A host that crashes breaks all its connections at once. Delays follow from the
 //! seed, so that a run can be repeated.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use tokio::io::ReadBuf;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, Sleep};
+use tokio::time::Instant;
 
 use crate::names::MemoryDns;
 
-/// How much one direction of a connection holds before its writer has to wait: as much as a socket's buffers.
-const PIPE_BYTES: usize = 256 * 1024;
+mod pipe;
+
+use pipe::Pipe;
+pub use pipe::{MemoryReader, MemoryWriter};
+
 /// Connections that wait to be accepted.
 const BACKLOG: usize = 1024;
 /// The first port that is assigned when port 0 is requested.
@@ -260,7 +259,7 @@ impl Inner {
     }
 
     fn pipe(&mut self, network: &MemoryNetwork, from: IpAddr, to: IpAddr, port: SocketAddr) -> Arc<Pipe> {
-        let pipe = Arc::new(Pipe { network: network.clone(), from, to, port, state: Mutex::default() });
+        let pipe = Arc::new(Pipe::new(network.clone(), from, to, port));
         self.pipes.push(Arc::downgrade(&pipe));
         pipe
     }
@@ -323,7 +322,7 @@ pub struct MemoryStream {
 
 impl MemoryStream {
     fn new(peer: SocketAddr, local: SocketAddr, incoming: Arc<Pipe>, outgoing: Arc<Pipe>) -> Self {
-        let reader = MemoryReader { pipe: incoming, sleep: None };
+        let reader = MemoryReader::new(incoming);
         Self { peer, local, reader, writer: MemoryWriter { pipe: outgoing } }
     }
 
@@ -337,177 +336,6 @@ impl MemoryStream {
 
     pub(crate) fn into_split(self) -> (MemoryReader, MemoryWriter) {
         (self.reader, self.writer)
-    }
-}
-
-/// One direction of a connection.
-struct Pipe {
-    network: MemoryNetwork,
-    from: IpAddr,
-    to: IpAddr,
-    /// The port that has accepted the connection.
-    port: SocketAddr,
-    state: Mutex<PipeState>,
-}
-
-#[derive(Default)]
-struct PipeState {
-    /// The bytes under way, and when they arrive.
-    chunks: VecDeque<(Instant, Bytes)>,
-    bytes: usize,
-    /// The writer has gone: the reader finds the end behind the bytes under way.
-    is_finished: bool,
-    /// The reader has gone, or the connection broke.
-    is_broken: bool,
-    reader: Option<Waker>,
-    writer: Option<Waker>,
-}
-
-impl fmt::Debug for Pipe {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pipe").field("from", &self.from).field("to", &self.to).finish_non_exhaustive()
-    }
-}
-
-impl Pipe {
-    fn link(&self) -> (IpAddr, IpAddr) {
-        (self.from, self.to)
-    }
-
-    fn wake_reader(&self) {
-        let waker = self.state.lock().reader.take();
-        waker.into_iter().for_each(Waker::wake);
-    }
-
-    fn break_off(&self) {
-        let mut state = self.state.lock();
-        state.is_broken = true;
-        state.chunks.clear();
-        let wakers = [state.reader.take(), state.writer.take()];
-        drop(state);
-        wakers.into_iter().flatten().for_each(Waker::wake);
-    }
-
-    fn finish(&self) {
-        self.state.lock().is_finished = true;
-        self.wake_reader();
-    }
-}
-
-/// The reading half.
-#[derive(Debug)]
-pub struct MemoryReader {
-    pipe: Arc<Pipe>,
-    /// Runs until the next bytes arrive.
-    sleep: Option<Pin<Box<Sleep>>>,
-}
-
-impl MemoryReader {
-    pub(crate) fn poll_read(
-        &mut self,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let is_cut = self.pipe.network.holds_up(&self.pipe);
-        loop {
-            let mut guard = self.pipe.state.lock();
-            let state = &mut *guard;
-            if state.is_broken {
-                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-            }
-            state.reader = Some(cx.waker().clone());
-            if is_cut {
-                return Poll::Pending;
-            }
-            let arrives_at = match state.chunks.front_mut() {
-                None if state.is_finished => return Poll::Ready(Ok(())),
-                None => return Poll::Pending,
-                Some((at, bytes)) if *at <= Instant::now() => {
-                    let count = bytes.len().min(buffer.remaining());
-                    buffer.put_slice(&bytes[..count]);
-                    bytes.advance(count);
-                    if bytes.is_empty() {
-                        state.chunks.pop_front();
-                    }
-                    state.bytes -= count;
-                    let writer = state.writer.take();
-                    drop(guard);
-                    writer.into_iter().for_each(Waker::wake);
-                    return Poll::Ready(Ok(()));
-                }
-                Some((at, _)) => *at,
-            };
-            drop(guard);
-            let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(arrives_at)));
-            if sleep.deadline() != arrives_at {
-                sleep.as_mut().reset(arrives_at);
-            }
-            if sleep.as_mut().poll(cx).is_pending() {
-                return Poll::Pending;
-            }
-            self.sleep = None;
-        }
-    }
-}
-
-impl Drop for MemoryReader {
-    fn drop(&mut self) {
-        // A host without power cannot tell its peers.
-        if !self.pipe.network.inner.lock().dark.contains(&self.pipe.to) {
-            self.pipe.break_off();
-        }
-    }
-}
-
-/// The writing half.
-#[derive(Debug)]
-pub struct MemoryWriter {
-    pipe: Arc<Pipe>,
-}
-
-impl MemoryWriter {
-    pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let arrives_at = self.pipe.network.arrival(self.pipe.link());
-        let mut state = self.pipe.state.lock();
-        if state.is_broken || state.is_finished {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
-        let room = PIPE_BYTES - state.bytes;
-        if room == 0 {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        let mut taken = Vec::new();
-        for slice in slices {
-            let left = room - taken.len();
-            taken.extend_from_slice(&slice[..slice.len().min(left)]);
-        }
-        let count = taken.len();
-        // Later bytes never arrive before earlier ones.
-        let arrives_at = state.chunks.back().map_or(arrives_at, |(last, _)| arrives_at.max(*last));
-        state.bytes += count;
-        state.chunks.push_back((arrives_at, taken.into()));
-        drop(state);
-        self.pipe.wake_reader();
-        Ok(count)
-    }
-
-    pub(crate) fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.pipe.state.lock();
-        if state.is_broken || state.bytes < PIPE_BYTES {
-            return Poll::Ready(Ok(()));
-        }
-        state.writer = Some(cx.waker().clone());
-        Poll::Pending
-    }
-
-    pub(crate) fn close(&self) {
-        self.pipe.finish();
-    }
-}
-
-impl Drop for MemoryWriter {
-    fn drop(&mut self) {
-        self.pipe.finish();
     }
 }
 
