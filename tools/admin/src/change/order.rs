@@ -62,7 +62,7 @@ impl Draft<'_> {
 
     /// Producers still choose among the listed queues, so their keys move only now.
     fn record_order(&mut self, at: usize, config: &TopicConfig, listed: Option<i32>, number: i32) {
-        let shown = listed.map_or("none".to_owned(), |listed| listed.to_string());
+        let shown = listed.map_or_else(|| "none".to_owned(), |listed| listed.to_string());
         let line = field_line(Verb::Update, "orderQueueNums", &shown, &number.to_string());
         self.record(Verb::Update, &Kind::Topic.what(&config.topic_name), vec![line], at);
         let before = listed.unwrap_or(config.write_queue_nums);
