@@ -165,9 +165,9 @@ async fn what_a_superseded_standby_got_later_never_replaces_a_message_of_the_new
     send_large(&trio, 0, "o", 6).await;
     sleep(LONG).await;
     stop(&mut trio, &[0, 1, 2, 4]).await;
-    // This damage keeps the check from ending.
+    // This damage keeps the check from ending. It is not in the middle entry of the log, which a start reads in its search for terms.
     for standby in [3, 4] {
-        trio.disk(standby).damage(&segment(&trio, standby, 0), DAMAGED_AT);
+        trio.disk(standby).damage(&segment(&trio, standby, 0), 500_000);
     }
     take_over(&mut trio, RecoveryOptions::default()).await;
     send_large(&trio, 3, "n", 6).await;

@@ -347,7 +347,8 @@ impl Trio {
                 let answer = client.ask(RequestCode::RaftTransferLeader, &header).await;
                 let said = answer.remark.as_deref().unwrap_or_default();
                 assert!(
-                    answer.code == 0 || said.contains("timed out") || said.contains("it lacks"),
+                    answer.code == 0
+                        || ["timed out", "not respond", "it lacks"].iter().any(|why| said.contains(why)),
                     "{said}"
                 );
             }

@@ -376,7 +376,9 @@ async fn vote(
     let has_leader = !is_transfer && replica.holds_back_votes();
     let answer = if missed_leader || has_leader || !replica.eligibility.may_vote_for(request.last) {
         let none = Vote { term: 0, node: replica.node, is_committed: false };
-        let own = replica.log.vote().unwrap_or(none);
+        // The asker takes over the vote that a refusal names. It should not wait for this disk if the others can elect without it.
+        let is_named = |own: &Vote| own.is_committed || !missed_leader || replica.is_needed_after_a_loss();
+        let own = replica.log.vote().filter(is_named).unwrap_or(none);
         Ok(VoteResponse::new(RaftVote::from(own), replica.log.last().map(LogId::from), false))
     } else if is_real {
         raft.vote(asked).await

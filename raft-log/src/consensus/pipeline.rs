@@ -94,7 +94,7 @@ impl Pipeline {
             let lane = if entry.is_command { &mut load.commands } else { &mut load.records };
             lane.entries += 1;
             lane.proposals += entry.proposals;
-            load.falls_at = load.falls_at.or(is_open.then_some(entry.submitted + cost));
+            load.falls_at = load.falls_at.or_else(|| is_open.then_some(entry.submitted + cost));
         }
         load
     }

@@ -1,3 +1,5 @@
+//! Tests of the queue of proposals.
+
 use std::any::Any;
 
 use bytes::BytesMut;

@@ -23,6 +23,8 @@ pub(crate) struct DiskWaits {
 struct State {
     open: usize,
     held_until: Instant,
+    /// The last term of `hold_once_in`.
+    held_in: u64,
 }
 
 /// One wait. It ends when this is dropped.
@@ -34,7 +36,7 @@ pub(crate) struct DiskWait<'a> {
 
 impl DiskWaits {
     pub(crate) fn new(runtime: Runtime) -> Self {
-        let state = State { open: 0, held_until: runtime.now() };
+        let state = State { open: 0, held_until: runtime.now(), held_in: 0 };
         Self { runtime, state: Mutex::new(state) }
     }
 
@@ -43,8 +45,16 @@ impl DiskWaits {
         DiskWait { all: self, began: self.runtime.now() }
     }
 
-    /// Holds pre-votes back for this time from now.
-    pub(crate) fn hold_for(&self, time: Duration) {
+    /// Holds pre-votes back for this time from now, unless that was done in this term. A leader repeats a transfer that fails, and
+    /// only an election ends that.
+    pub(crate) fn hold_once_in(&self, term: u64, time: Duration) {
+        let held_in = std::mem::replace(&mut self.state.lock().held_in, term);
+        if held_in != term {
+            self.hold_for(time);
+        }
+    }
+
+    fn hold_for(&self, time: Duration) {
         let mut state = self.state.lock();
         state.held_until = state.held_until.max(self.runtime.now() + time);
     }
@@ -80,6 +90,16 @@ mod tests {
             assert!(waits.holds_back_pre_votes());
             sleep(Duration::from_millis(1)).await;
             assert!(!waits.holds_back_pre_votes());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_transfer_holds_pre_votes_back_only_once_in_a_term() {
+        let waits = DiskWaits::new(Runtime::simulated(1, 0));
+        for (term, is_held) in [(3, true), (3, false), (4, true)] {
+            waits.hold_once_in(term, Duration::from_secs(1));
+            assert_eq!(waits.holds_back_pre_votes(), is_held);
+            sleep(Duration::from_secs(1)).await;
         }
     }
 }

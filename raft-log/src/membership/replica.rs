@@ -404,6 +404,12 @@ impl Replica {
         self.stalls.may_have_missed_leader(self.runtime.now()) || self.disk_waits.holds_back_pre_votes()
     }
 
+    /// Whether an election needs this voter when another one is lost.
+    pub(crate) fn is_needed_after_a_loss(&self) -> bool {
+        let voters = self.voters.read().as_ref().map_or(0, |voters| voters.len());
+        !Quorum::of(voters).is_met_by(voters.saturating_sub(2))
+    }
+
     /// How long a sync of this node takes at present.
     pub(crate) fn sync_time(&self) -> Duration {
         let pace = self.log.sync_pace();
@@ -412,7 +418,8 @@ impl Replica {
 
     /// Leaves the target of a leadership transfer the time to sync the last entries and its vote, if its disk is as slow as this one.
     pub(crate) fn await_transfer(&self) {
-        self.disk_waits.hold_for(self.sync_time() * 2);
+        let term = self.log.vote().map_or(0, |vote| vote.term);
+        self.disk_waits.hold_once_in(term, self.sync_time() * 2);
     }
 
     fn is_within(&self, timeout: impl Fn(Timeouts) -> Duration) -> bool {

@@ -48,7 +48,7 @@ impl RaftReplica {
                     (Some(_), outcome) => outcome,
                 };
             }
-            let Some(target) = to.or_else(|| best_target(&status, self.number)) else { return Ok(()) };
+            let Some(target) = to.or_else(|| self.best_target(&status)) else { return Ok(()) };
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
             if left.is_zero() {
                 tracing::warn!(target, "leadership transfer timed out");
@@ -62,6 +62,14 @@ impl RaftReplica {
                 tracing::debug!(target, %error, "leadership transfer was not accepted; retrying");
             }
         }
+    }
+
+    /// The other voter with the longest log, if there is one. One that its followers have replaced comes last.
+    fn best_target(&self, status: &Status) -> Option<u64> {
+        let deposed = *self.succession.deposed.lock();
+        let is_fit = |node: u64| Some(node) != deposed && check_target(status, node).is_ok();
+        let others = status.peers.iter().filter(|peer| peer.is_voter && peer.node != self.number);
+        others.max_by_key(|peer| (is_fit(peer.node), peer.matched)).map(|peer| peer.node)
     }
 
     /// Waits for the next leader, and succeeds if that is `target`. The election of a distant or busy replica outlasts
@@ -104,7 +112,7 @@ impl RaftReplica {
 }
 
 /// Checks that this replica can take over at once: no request is served while it catches up.
-pub(super) fn check_target(status: &Status, to: u64) -> Result<(), GroupError> {
+pub(in crate::raft) fn check_target(status: &Status, to: u64) -> Result<(), GroupError> {
     let refused = |why: &str| Err(GroupError::Refused(format!("n{to} {why}")));
     match status.peers.iter().find(|peer| peer.node == to && peer.is_voter) {
         None => refused("is not a voter of this group"),
@@ -113,10 +121,4 @@ pub(super) fn check_target(status: &Status, to: u64) -> Result<(), GroupError> {
         }
         Some(_) => Ok(()),
     }
-}
-
-/// The other voter with the longest log, if there is one.
-fn best_target(status: &Status, me: u64) -> Option<u64> {
-    let others = status.peers.iter().filter(|peer| peer.is_voter && peer.node != me);
-    others.max_by_key(|peer| peer.matched).map(|peer| peer.node)
 }

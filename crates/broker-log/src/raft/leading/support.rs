@@ -64,6 +64,9 @@ impl Supporter {
     /// Returns when the leader responds.
     async fn probe_leader(&self, term: u64, leader: u64) {
         let patience = PATIENCE + self.replica.log.sync_time() * 4;
+        if self.replica.addresses.of(leader).is_none() {
+            return;
+        }
         // The first probe also fails if this process was paused, or if a firewall has forgotten its connection.
         if self.responds(leader, patience).await || self.responds(leader, PERIOD).await {
             return;
@@ -104,9 +107,9 @@ impl Supporter {
         }
     }
 
-    /// Whether a network thread of this member shows itself in time. A member without a known address has not failed.
+    /// Whether a network thread of this member shows itself in time. A member that could not announce its address does not.
     async fn responds(&self, node: u64, within: Duration) -> bool {
-        let Some(address) = self.replica.addresses.of(node) else { return true };
+        let Some(address) = self.replica.addresses.of(node) else { return false };
         // This request needs no user, and counts in no metric.
         let probe =
             RemotingCommand::request(RequestCode::Ready).with_ext(own_fields::PASSES_SIGNATURES, "true");

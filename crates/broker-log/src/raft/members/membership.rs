@@ -9,6 +9,7 @@ use raft_rules::{GroupIdentity, rank};
 use super::questions::Fitness;
 use super::replica_addresses::GroupFact;
 use crate::raft::integrity::{IntegrityStatus, Standing};
+use crate::raft::leading::leader_transfer::check_target;
 use crate::raft::replica::RaftReplica;
 use crate::raft::version::version_table::version_max;
 use crate::state::Change;
@@ -17,7 +18,7 @@ use crate::{BrokerLog, Leadership, LogError, OperationError, ReplicaError, chang
 /// How long a leadership transfer may take; it usually takes about ten milliseconds.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
 /// How long the target of a transfer may take to say how well it would lead.
-const FITNESS_WITHIN: Duration = Duration::from_millis(500);
+const FITNESS_WITHIN: Duration = Duration::from_secs(2);
 /// How long a change of members is retried.
 const INSIST_FOR: Duration = Duration::from_secs(5);
 /// How long a new member may take until it votes. `mqadmin` waits ten seconds for the answer.
@@ -211,12 +212,14 @@ impl RaftReplica {
         match to {
             _ if leader != Some(self.number) => Err(GroupError::NotLeader { leader }.into()),
             Some(to) if to == self.number => Ok(()),
-            Some(to)
-                if let Some(why) = self.fitness_of(to, FITNESS_WITHIN).await.as_ref().and_then(why_unfit) =>
-            {
-                Err(GroupError::Refused(format!("n{to} cannot lead: {why}")).into())
+            Some(to) => {
+                check_target(&self.log.status().borrow(), to)?;
+                match why_unfit(self.fitness_of(to, FITNESS_WITHIN).await) {
+                    Some(why) => Err(GroupError::Refused(format!("n{to} cannot lead: {why}")).into()),
+                    None => Ok(self.transfer_leadership(Some(to), TRANSFER_WITHIN).await?),
+                }
             }
-            to => Ok(self.transfer_leadership(to, TRANSFER_WITHIN).await?),
+            None => Ok(self.transfer_leadership(None, TRANSFER_WITHIN).await?),
         }
     }
 
@@ -338,7 +341,10 @@ impl RaftReplica {
 }
 
 /// Why a replica would give the leadership away at once, and what to do about it.
-fn why_unfit(fitness: &Fitness) -> Option<String> {
+fn why_unfit(fitness: Option<Fitness>) -> Option<String> {
+    let Some(fitness) = fitness else {
+        return Some("it does not respond. Start it, or name another voter".to_owned());
+    };
     match (fitness.missing_bytes, fitness.clock_ahead_ms) {
         (0, 0) => None,
         (0, ms) => Some(format!("its clock differs from those of its group by {ms} ms. Synchronize it")),

@@ -84,3 +84,31 @@ fn a_preferred_leader_that_hangs_gets_the_leadership_back_only_when_it_responds(
         assert_eq!(cluster.leader(), Some(preferred));
     });
 }
+
+#[test]
+fn a_planned_stop_hands_no_leadership_to_the_replica_that_was_replaced() {
+    with_group(async |cluster, replaced| {
+        hang(cluster, replaced, true);
+        let (_, second) = next_leader(cluster, replaced).await;
+        sleep(2 * SECOND).await;
+        cluster.machine(second).stop();
+        assert_eq!(next_leader(cluster, second).await.1, 6 - replaced - second);
+    });
+}
+
+#[test]
+fn a_new_group_whose_replicas_never_reach_a_client_port_keeps_its_first_leader() {
+    with_group(async |cluster, _| {
+        for number in 1..=3 {
+            cluster.machine(number).kill();
+            hang(cluster, number, true);
+        }
+        sleep(SECOND).await;
+        (1..=3).for_each(|number| cluster.machine_mut(number).replace_disk());
+        cluster.start_all();
+        let (_, leader) = next_leader(cluster, 0).await;
+        let before = term(cluster);
+        sleep(30 * SECOND).await;
+        assert_eq!((cluster.leader(), term(cluster)), (Some(leader), before));
+    });
+}

@@ -83,3 +83,17 @@ fn a_transfer_between_slow_disks_reaches_its_target_in_one_term() {
         assert!(silence < 5 * SECOND, "{silence:?}");
     });
 }
+
+#[test]
+fn a_transfer_to_a_replica_that_is_down_is_refused_and_interrupts_nothing() {
+    with_group(async |cluster, leader| {
+        let (before, target) = (term(cluster), 1 + leader % 3);
+        cluster.machine_mut(target).take_down();
+        let wire = Wire::new(cluster.view(&Runtime::simulated(1, 0)).into());
+        let transfer =
+            RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", &format!("n{target}"));
+        wire.ask(Member::from(leader - 1), transfer).await;
+        sleep(5 * SECOND).await;
+        assert_eq!((cluster.leader(), term(cluster)), (Some(leader), before));
+    });
+}
