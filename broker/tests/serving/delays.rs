@@ -45,6 +45,8 @@ async fn delayed_messages_survive_a_restart_and_come_once() {
     let client = served.client();
     let parts = std::sync::Arc::clone(served.broker.parts());
     until("all is delivered", || parts.delays.get(1) == Some(2)).await;
+    // A consumer gets the delivered message after its sync.
+    client.pull_found("G", "TopicA", 0, 1).await;
     assert_eq!(client.pull("G", "TopicA", 0, 0).await.bodies(), ["soon", "after the restart"]);
     served.stop().await;
 }
