@@ -7,6 +7,7 @@
 
 mod bare;
 mod catch_up;
+mod client_load;
 mod cluster;
 mod compare;
 mod cpu;
@@ -93,6 +94,11 @@ enum Command {
         #[command(subcommand)]
         kind: grpc_load::Kind,
     },
+    /// Send or consume a number of messages with the Rust client, and report the rate.
+    Client {
+        #[command(flatten)]
+        options: client_load::Options,
+    },
     /// Send scheduled messages, and report their delivery delay and rate.
     Timers {
         #[command(flatten)]
@@ -166,6 +172,7 @@ pub fn run_program() -> anyhow::Result<()> {
             Command::Pull { options } => pull::run(&options).await,
             Command::Pop { options } => pop::run(&options).await,
             Command::Grpc { kind } => grpc_load::run(&kind).await,
+            Command::Client { options } => client_load::run(&options).await,
             Command::Timers { options } => timers::run(&options).await,
             Command::Echo { listen } => echo::serve(listen).await,
             Command::Failover { options } => failover::run(&options).await,

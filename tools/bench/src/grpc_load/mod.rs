@@ -20,9 +20,8 @@ pub(crate) enum Kind {
     Send {
         #[command(flatten)]
         target: Target,
-        /// Message body in bytes.
-        #[arg(long, default_value_t = 1024)]
-        size: usize,
+        #[command(flatten)]
+        shape: send::Shape,
         /// Sends in flight on each connection.
         #[arg(long, default_value_t = 16)]
         in_flight: usize,
@@ -86,8 +85,8 @@ pub(crate) struct Target {
 /// Runs the load and prints one line.
 pub(crate) async fn run(kind: &Kind) -> anyhow::Result<()> {
     match kind {
-        Kind::Send { target, size, in_flight } => {
-            let outcome = send::run(target, *size, *in_flight).await?;
+        Kind::Send { target, shape, in_flight } => {
+            let outcome = send::run(target, shape, *in_flight).await?;
             print("send", target, &outcome, "a send");
         }
         Kind::Receive { target, group, batch } => {

@@ -1,11 +1,12 @@
 //! Producers: so many connections, and so many sends in flight on each.
 
 use std::fmt::Write;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use grpc::messages::{
-    Digest, DigestType, Encoding, Message, MessageType, Resource, SendMessageRequest, SendMessageResponse,
-    SystemProperties,
+    Digest, DigestType, Encoding, EndTransactionRequest, Message, MessageType, Resource, SendMessageRequest,
+    SendMessageResponse, SystemProperties, Timestamp, TransactionResolution, TransactionSource,
 };
 
 use super::Target;
@@ -14,11 +15,41 @@ use super::connection::Answer;
 use super::rounds::{self, Rounds};
 use crate::load::Outcome;
 
+/// The messages. The topic must be of their type.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    /// Message body in bytes.
+    #[arg(long, default_value_t = 1024)]
+    size: usize,
+    /// Send FIFO messages, to so many message groups in turn.
+    #[arg(long, group = "type", value_parser = clap::value_parser!(u64).range(1..))]
+    message_groups: Option<u64>,
+    /// Send messages that are delivered so many milliseconds after the load began.
+    #[arg(long, group = "type")]
+    delay_ms: Option<u32>,
+    /// Send each message as a transaction, which counts when its commit is acknowledged.
+    #[arg(long, group = "type")]
+    transactions: bool,
+}
+
+impl Shape {
+    fn message_type(&self) -> MessageType {
+        match self {
+            Self { message_groups: Some(_), .. } => MessageType::Fifo,
+            Self { delay_ms: Some(_), .. } => MessageType::Delay,
+            Self { transactions: true, .. } => MessageType::Transaction,
+            _ => MessageType::Normal,
+        }
+    }
+}
+
 /// Sends until the measurement ends.
-pub(super) async fn run(target: &Target, size: usize, in_flight: usize) -> anyhow::Result<Outcome> {
-    let body = Bytes::from(vec![b'x'; size]);
+pub(super) async fn run(target: &Target, shape: &Shape, in_flight: usize) -> anyhow::Result<Outcome> {
+    let body = Bytes::from(vec![b'x'; shape.size]);
+    let now_ms = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
     let system = SystemProperties {
-        message_type: MessageType::Normal as i32,
+        message_type: shape.message_type() as i32,
+        delivery_timestamp: shape.delay_ms.map(|delay| Timestamp::from_ms(now_ms + i64::from(delay))),
         // As Java's clients write it.
         body_digest: Some(Digest {
             r#type: DigestType::Crc32 as i32,
@@ -34,13 +65,14 @@ pub(super) async fn run(target: &Target, size: usize, in_flight: usize) -> anyho
     for number in 0..target.connections {
         let request = SendMessageRequest { messages: vec![message.clone()] };
         let prefix = format!("01{:08X}{number:08X}", std::process::id());
-        clients.push((client::producer(target).await?, Producer { request, prefix, sent: 0 }));
+        clients.push((client::producer(target).await?, Producer { request, shape: *shape, prefix, sent: 0 }));
     }
     rounds::run(target, clients, (in_flight, 1)).await
 }
 
 struct Producer {
     request: SendMessageRequest,
+    shape: Shape,
     /// The ids of its messages begin so. They have the 34 characters of Java's.
     prefix: String,
     sent: u64,
@@ -53,12 +85,31 @@ impl Rounds for Producer {
             system.message_id.clone_from(&self.prefix);
             // A string takes all text.
             write!(system.message_id, "{:016X}", self.sent).unwrap_or_default();
+            system.message_group = self.shape.message_groups.map(|groups| (self.sent % groups).to_string());
         }
         client.call("SendMessage", &self.request, mark);
     }
 
-    fn answered(&mut self, _: &mut Client, mut answer: Answer<Mark>) -> anyhow::Result<Option<(u64, u64)>> {
-        let is_stored = is_ok(answer.only::<SendMessageResponse>()?.status.as_ref());
+    fn answered(
+        &mut self,
+        client: &mut Client,
+        mut answer: Answer<Mark>,
+    ) -> anyhow::Result<Option<(u64, u64)>> {
+        // The response to a commit reads as that to a send without entries.
+        let mut response = answer.only::<SendMessageResponse>()?;
+        let is_stored = is_ok(response.status.as_ref());
+        if let Some(half) = response.entries.pop().filter(|_| is_stored && self.shape.transactions) {
+            let commit = EndTransactionRequest {
+                topic: self.request.messages[0].topic.clone(),
+                message_id: half.message_id,
+                transaction_id: half.transaction_id,
+                resolution: TransactionResolution::Commit as i32,
+                source: TransactionSource::Client as i32,
+                trace_context: String::new(),
+            };
+            client.call("EndTransaction", &commit, answer.mark);
+            return Ok(None);
+        }
         Ok(Some((u64::from(is_stored), u64::from(!is_stored))))
     }
 }
