@@ -123,11 +123,11 @@ class Cluster:
         self.stack.callback(server.kill)
         self.servers.append(server)
 
-    def start_name_server(self) -> None:
+    def start_name_server(self, enter: Sequence[object] = ()) -> None:
         port, directory = free_port(), self.directory / "names"
         directory.mkdir()
         keys = ["--set", f"listenPort={port}", "--set", f"bindAddress={self.address}", "--set", "openToAll=true"]
-        self.names = Server(["env", f"HOME={directory}", self.run.programs / "mqnamesrv", *keys], directory)
+        self.names = Server([*enter, "env", f"HOME={directory}", self.run.programs / "mqnamesrv", *keys], directory)
         self.stack.callback(self.names.kill)
         self.namesrv = f"{self.address}:{port}"
         until("the name server", self.registered, [self.names])

@@ -100,6 +100,16 @@ def cpu_seconds(servers: Sequence[Server]) -> float:
     return sum(process_seconds(server.process.pid) for server in servers if server.is_running())
 
 
+def exact_cpu_seconds(servers: Sequence[Server]) -> float:
+    """The same to the nanosecond, for loads of a few ticks. All the servers must run."""
+    used, clock = 0.0, ctypes.c_int()
+    for server in servers:
+        if error := LIBC.clock_getcpuclockid(server.process.pid, ctypes.byref(clock)):
+            raise OSError(error, f"no CPU time of {server.directory.name}: {os.strerror(error)}")
+        used += time.clock_gettime(clock.value)
+    return used
+
+
 def children_seconds() -> float:
     """User and system time of all processes that this program has started and that have ended."""
     return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])

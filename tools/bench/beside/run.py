@@ -67,6 +67,8 @@ class Case:
     fetch: Callable[[], str] | None = None
     # Whether it is measured once in each round, in turn with the other such cases.
     takes_turns: bool = False
+    # The programs that it also takes from the other build, if there is one. A change of one makes its result old.
+    compares: Sequence[str] = ()
 
 
 def in_rounds(cases: Sequence[Case], rounds: int) -> list[Case]:

@@ -3,6 +3,7 @@
 import math
 import os
 import select
+import socket
 import subprocess
 import sys
 import tempfile
@@ -13,8 +14,11 @@ from pathlib import Path
 from unittest.mock import patch
 
 from beside import results, steady
+from beside.brokers import Refused
 from beside.cases import CASES, floor
 from beside.cluster import Outcome, cluster_in
+from beside.features import tools
+from beside.features.pipeline import RESPONSE, Pipeline, request
 from beside.gray.figures import Figures, figures_of, of_rounds, worse
 from beside.processes import CORES, Sample, limit_between
 from beside.results import PEAK, UNSTEADY, Result
@@ -113,6 +117,32 @@ class GrayFailures(unittest.TestCase):
         self.assertEqual(worse(Figures(1.5, 260, 85, 4), baseline), ["gap", "p99", "in time", "terms"])
         self.assertEqual(worse(Figures(terms=1), Figures()), ["terms"])
         self.assertEqual(worse(of_rounds([Figures(), Figures(gap_seconds=9, lost=1), Figures()]), Figures()), ["lost"])
+
+
+class Features(unittest.TestCase):
+    def bodies_of(self, *frames: bytes, harmless: tuple[int, ...] = ()) -> list[bytes]:
+        """What two requests return when a server writes these frames."""
+        with (socket.create_server(("127.0.0.1", 0)) as server, Pipeline(server.getsockname()[1]) as pipeline,
+              server.accept()[0] as peer):
+            peer.sendall(b"".join(frames))
+            return [response.body for response in pipeline.run([request(10, {})] * 2, harmless=harmless)]
+
+    def test_a_request_that_is_refused_or_has_no_effect_is_no_result(self) -> None:
+        done, busy = request(0, {}, b"done", RESPONSE), request(2, {}, b"busy", RESPONSE)
+        self.assertEqual(self.bodies_of(done, request(40, {}, b"of the broker"), done), [b"done", b"done"])
+        self.assertEqual(self.bodies_of(done, busy, harmless=(2,)), [b"done", b"busy"])
+        for second in busy, request(0, {"withoutEffect": 1}, flag=RESPONSE):
+            with self.assertRaises(Refused):
+                self.bodies_of(done, second)
+
+    def test_only_a_complete_answer_of_a_tool_has_a_time(self) -> None:
+        question = tools.Question("topics", "LAST")
+        with self.assertRaisesRegex(Refused, "lacks T9"):
+            tools.milliseconds(lambda _: "T8", question, "T9")
+        pages = ['{"rows": ["T8"]}', '{"rows": ["T9"], "late": {"bench": 0}}', '{"rows": ["T9"], "late": {}}']
+        with patch("time.sleep"):
+            self.assertIsInstance(tools.milliseconds(lambda _: pages.pop(0), question, "T9", is_page=True), float)
+        self.assertEqual(pages, [])
 
 
 class Processes(unittest.TestCase):

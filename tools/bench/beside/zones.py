@@ -40,10 +40,10 @@ class Zones:
             output_of(*ip, "link", "set", *device, "mtu", 9000, "txqueuelen", 10_000, "up")
             output_of(*ip, "route", "add", "10.77.0.0/29", *device, "congctl", "cubic")
 
-    def set_network(self, round_trip_ms: int = 0, card_mbit: int = 0) -> None:
+    def set_network(self, round_trip_ms: int = 0, card_mbit: int = 0, clients_round_trip_ms: int = 0) -> None:
         """By default the network has no distance and no limit."""
         assert self.wire.stdout
-        print(round_trip_ms, card_mbit, file=self.wire.stdin, flush=True)
+        print(round_trip_ms, card_mbit, clients_round_trip_ms, file=self.wire.stdin, flush=True)
         if not self.wire.stdout.readline():
             raise RuntimeError("the program that connects the zones has ended")
 

@@ -4,6 +4,7 @@ from beside.cases import (
          aged,
          cold,
          everyday,
+         features,
          floor,
          groups,
          history,
@@ -17,5 +18,6 @@ from beside.cases import (
          zones,
 )
 
-CASES = [*everyday.CASES, *secured.CASES, *peers.CASES, *floor.CASES, *masters.CASES, *groups.CASES, *scale.CASES,
-         *lite.CASES, *tiered.CASES, *history.CASES, *importing.CASES, *cold.CASES, *aged.CASES, *zones.CASES]
+CASES = [*everyday.CASES, *secured.CASES, *peers.CASES, *floor.CASES, *masters.CASES, *features.CASES, *groups.CASES,
+         *scale.CASES, *lite.CASES, *tiered.CASES, *history.CASES, *importing.CASES, *cold.CASES, *aged.CASES,
+         *zones.CASES]

@@ -1,8 +1,8 @@
 // A network with distance, which needs no netem in the kernel. It passes packets between the TUN devices wire0 to wire3, by the
-// last byte of their destination (1 to 4). The last host has the clients, no distance and no limit.
+// last byte of their destination (1 to 4). The last host has the clients, a distance of its own and no limit.
 //
-// Each line of input sets the conditions: ROUND_TRIP_MS CARD_MBIT, where 0 Mbit/s means no limit. The program prints a line
-// when they hold.
+// Each line of input sets the conditions: ROUND_TRIP_MS CARD_MBIT CLIENTS_ROUND_TRIP_MS, where 0 Mbit/s means no limit. The
+// program prints a line when they hold.
 #define _GNU_SOURCE
 #include <err.h>
 #include <fcntl.h>
@@ -21,7 +21,7 @@ struct packet { struct packet *next; double due_us; int size; char bytes[]; };
 static struct link { struct packet *first, *last; } links[HOSTS][HOSTS];
 // The devices, and then the input.
 static struct pollfd ends[HOSTS + 1];
-static double round_trip_ms, card_mbit, busy_until_us[HOSTS];
+static double round_trip_ms, card_mbit, clients_round_trip_ms, busy_until_us[HOSTS];
 
 static double now_us(void) {
     struct timespec time;
@@ -42,7 +42,7 @@ static void take(int from) {
             due_us += size * 8 / card_mbit;
             busy_until_us[from] = due_us;
         }
-        if (from != CLIENTS && to != CLIENTS) due_us += round_trip_ms * 1000 / 2;
+        due_us += (from == CLIENTS || to == CLIENTS ? clients_round_trip_ms : round_trip_ms) * 1000 / 2;
         struct packet *packet = malloc(sizeof *packet + size);
         if (!packet) err(1, "cannot hold a packet");
         *packet = (struct packet){NULL, due_us, size};
@@ -85,7 +85,8 @@ int main(void) {
             if (ends[host].revents) take(host);
         }
         if (!ends[HOSTS].revents) continue;
-        if (!fgets(line, sizeof line, stdin) || sscanf(line, "%lf %lf", &round_trip_ms, &card_mbit) != 2) return 0;
+        if (!fgets(line, sizeof line, stdin)) return 0;
+        if (sscanf(line, "%lf %lf %lf", &round_trip_ms, &card_mbit, &clients_round_trip_ms) != 3) return 0;
         dprintf(STDOUT_FILENO, "set\n");
     }
 }
