@@ -1,11 +1,11 @@
-//! What tells without a read from the disk that the index lacks a hash. Only a store that looks for the key of every send has these.
+//! What the index knows of a hash without a read from the disk. Only a store that looks for the key of every send has the filters.
 //!
 //! Always true: neither denies a hash that it was given.
 
 use super::file::Entry;
 
-/// The end of a chain.
-const NONE: u32 = u32::MAX;
+/// The end of a chain. Entries count from 1, so that a new table is zeros, which take no memory until they are written.
+const NONE: u32 = 0;
 /// Keys in one word of a filter, on average. With `BITS_SET` bits for each, about one absent hash in 3,000 passes.
 const KEYS_PER_WORD: u64 = 2;
 const BITS_SET: u32 = 8;
@@ -37,14 +37,14 @@ impl RunTable {
     pub(super) fn extend(&mut self, entries: &[Entry]) {
         for entry in entries {
             let newest = &mut self.newest[slot(entry.hash, self.newest.len())];
-            let number = self.previous.len() as u32;
+            let number = self.previous.len() as u32 + 1;
             self.previous.push(std::mem::replace(newest, number));
         }
     }
 
     /// The entries of the run with this hash, newest first.
     pub(super) fn find<'a>(&'a self, run: &'a [Entry], hash: u64) -> impl Iterator<Item = &'a Entry> {
-        let some = |number: u32| (number != NONE).then_some(number as usize);
+        let some = |number: u32| (number != NONE).then(|| number as usize - 1);
         let newest = some(self.newest[slot(hash, self.newest.len())]);
         let chain = std::iter::successors(newest, move |number| some(self.previous[*number]));
         chain.map(|number| &run[number]).filter(move |entry| entry.hash == hash)

@@ -66,8 +66,10 @@ struct Persisting {
 #[derive(Debug)]
 struct Parts {
     run: Vec<Entry>,
-    /// Finds the entries of the run, while keys are cached.
-    table: Option<RunTable>,
+    /// Finds the entries of the run.
+    table: RunTable,
+    /// Whether a new sealed file gets a filter.
+    has_windows: bool,
     run_times: TimeSpan,
     /// Times of the entries that were added since the run was last copied.
     added_times: Option<TimeSpan>,
@@ -127,8 +129,9 @@ impl KeyIndex {
         let newest =
             (0, run.last().map_or_else(|| sealed_end.saturating_sub(1), |entry| entry.physical_offset));
         let parts = Parts {
+            table: RunTable::new(&run, run_max),
             run,
-            table: None,
+            has_windows: false,
             run_times: TimeSpan::ALWAYS,
             added_times: None,
             by_time: by_time(&sealed),
@@ -146,7 +149,7 @@ impl KeyIndex {
         let sealed = {
             let mut parts = self.parts.write();
             parts.run.clear();
-            parts.table = None;
+            parts.table.reset(&[]);
             parts.by_time.clear();
             std::mem::take(&mut parts.sealed)
         };
@@ -174,9 +177,7 @@ impl KeyIndex {
         parts.run_times = if parts.run.is_empty() { times } else { parts.run_times.with(times) };
         parts.added_times = Some(parts.added_times.map_or(times, |added| added.with(times)));
         parts.run.extend_from_slice(entries);
-        if let Some(table) = &mut parts.table {
-            table.extend(entries);
-        }
+        parts.table.extend(entries);
         parts.newest = (times.last, position);
     }
 
@@ -226,12 +227,7 @@ impl KeyIndex {
             let mut in_memory = Vec::new();
             let begins_before = parts.run.first().is_some_and(|entry| entry.physical_offset < before);
             if begins_before && parts.run_times.meets(times.first, times.last) {
-                let position = |entry: &Entry| entry.physical_offset;
-                match &parts.table {
-                    Some(table) => in_memory.extend(table.find(&parts.run, hash).map(position)),
-                    None => in_memory
-                        .extend(parts.run.iter().rev().filter(|entry| entry.hash == hash).map(position)),
-                }
+                in_memory.extend(parts.table.find(&parts.run, hash).map(|entry| entry.physical_offset));
             }
             let sealed = parts.sealed.iter().rev().filter(|file| file.times.meets(times.first, times.last));
             (in_memory, sealed.cloned().collect())
@@ -259,11 +255,11 @@ impl KeyIndex {
     pub(crate) fn may_have(&self, hash: u64, sent_to: KeyHash, begin: i64) -> bool {
         let parts = self.parts.read();
         let mut recent = parts.by_time.iter().take_while(|file| file.times.last >= begin);
-        parts.table.as_ref().is_none_or(|table| table.find(&parts.run, hash).next().is_some())
+        parts.table.find(&parts.run, hash).next().is_some()
             || recent.any(|file| file.may_have(hash, Some(sent_to)))
     }
 
-    /// Keeps in memory what `may_have` needs for these windows, and frees the rest. The run gets a table. The newest files get
+    /// Keeps in memory what `may_have` needs for these windows, and frees the rest. The newest files get
     /// complete filters of `bytes_max` together, and older files get partial filters until those reach `bytes_max` too.
     pub(crate) fn cache(
         &self,
@@ -273,9 +269,7 @@ impl KeyIndex {
     ) -> Result<(), StoreError> {
         let sealed = {
             let mut parts = self.parts.write();
-            if windows.is_empty() != parts.table.is_none() {
-                parts.table = (!windows.is_empty()).then(|| RunTable::new(&parts.run, self.run_max));
-            }
+            parts.has_windows = !windows.is_empty();
             parts.sealed.clone()
         };
         let mut windows: Vec<_> =
@@ -334,7 +328,7 @@ impl KeyIndex {
         let first = sorted.first().map_or(0, |entry| entry.physical_offset);
         sorted.sort_unstable();
         let file = IndexFile::seal(&self.disk, self.sealed_path(first), sorted, copy.times)?;
-        if self.parts.read().table.is_some() {
+        if self.parts.read().has_windows {
             file.set_filter(sorted);
         }
         self.replace_run(&copy, file);
@@ -367,7 +361,7 @@ impl KeyIndex {
         let mut parts = self.parts.write();
         let Parts { run, table, .. } = &mut *parts;
         run.drain(..copy.count);
-        table.iter_mut().for_each(|table| table.reset(run));
+        table.reset(run);
         parts.run_times = parts.added_times.unwrap_or(copy.times);
         parts.insert(file);
     }
