@@ -34,8 +34,9 @@ const TICK: Duration = Duration::from_millis(100);
 const TIMERS_TICK: Duration = Duration::from_millis(10);
 /// How often the service checks whether a leadership transfer waits for its progress.
 const TRANSFER_TICK: Duration = Duration::from_millis(20);
-/// The most messages of one batch.
-const BATCH: usize = 32;
+/// The most messages of one batch, and their bytes. Each batch waits for a sync.
+const BATCH: usize = 256;
+const BATCH_BYTES: usize = 1 << 20;
 /// The pause of a level after a failed delivery.
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
 /// How far the clocks of two brokers may differ, or a clock may have been set back, without any message being delivered early.
@@ -341,12 +342,13 @@ impl Levels {
             next_due.fetch_min(due, Relaxed);
             false
         };
-        let read = self.parts.writer.store.read(&ReadRequest {
+        let bytes_max = self.parts.writer.batch_bytes_max().min(BATCH_BYTES);
+        let read = self.parts.writer.store.read_batch(&ReadRequest {
             topic: topic::SCHEDULE,
             queue_id: DelayLevels::queue(level),
             queue_offset: from,
             count_max,
-            bytes_max: Some(self.parts.writer.batch_bytes_max()),
+            bytes_max: Some(bytes_max),
             tags: Some(&is_due),
             properties: None,
         })?;

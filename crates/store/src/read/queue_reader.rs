@@ -20,28 +20,34 @@ use crate::state::StoreState;
 
 impl StoreState {
     /// Reads messages of a queue.
-    pub(crate) fn read(&self, request: &ReadRequest<'_>) -> Result<ReadResult, StoreError> {
+    pub(crate) fn read(
+        &self,
+        request: &ReadRequest<'_>,
+        limits: &ReadLimits,
+    ) -> Result<ReadResult, StoreError> {
         let began = self.now();
         // The broker copies the messages of its own topics.
-        let result = self.read_at(request, began, topic::is_internal(request.topic))?;
+        let result = self.read_at(request, limits, began, topic::is_internal(request.topic))?;
         self.counters.read(result.count, result.bytes, self.now().saturating_duration_since(began));
         Ok(result)
     }
 
     /// The same for the broker itself: the statistics do not count it.
     pub(crate) fn read_uncounted(&self, request: &ReadRequest<'_>) -> Result<ReadResult, StoreError> {
-        self.read_at(request, self.now(), true)
+        let limits = self.read_limits.read().clone();
+        self.read_at(request, &limits, self.now(), true)
     }
 
     fn read_at(
         &self,
         request: &ReadRequest<'_>,
+        limits: &ReadLimits,
         began: Instant,
         is_copied: bool,
     ) -> Result<ReadResult, StoreError> {
         match self.queues.find(request.topic, request.queue_id) {
             None => Ok(ReadResult::nothing(GetStatus::NoMatchedLogicQueue, 0, 0, 0)),
-            Some(queue) => match self.read_queue(&queue, request, began, is_copied) {
+            Some(queue) => match self.read_queue(&queue, request, limits, began, is_copied) {
                 // The queue's files were removed during the read.
                 Err(_) if queue.is_deleted() => {
                     Ok(ReadResult::nothing(GetStatus::NoMatchedLogicQueue, 0, 0, 0))
@@ -61,6 +67,7 @@ impl StoreState {
         &self,
         queue: &ConsumeQueue,
         request: &ReadRequest<'_>,
+        limits: &ReadLimits,
         now: Instant,
         is_copied: bool,
     ) -> Result<ReadResult, StoreError> {
@@ -87,8 +94,7 @@ impl StoreState {
         }
         let read = if is_copied { VerifiedRead::new(self) } else { VerifiedRead::for_consumer(self, now) };
         let read = VerifiedQueue::new(self, queue, read);
-        let limits = self.read_limits.read();
-        let (found, shown_end) = Gathering::new(self, &limits, request, read).gather(min, max)?;
+        let (found, shown_end) = Gathering::new(self, limits, request, read).gather(min, max)?;
         self.keep_ahead(queue, offset..found.next_begin_offset);
         self.will_show(queue, found.next_begin_offset, shown_end)?;
         Ok(found)

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::MessageStore;
 use crate::commit_log::store_timestamp;
+use crate::config::ReadLimits;
 use crate::error::StoreError;
 use crate::read::lookup::Boundary;
 use crate::read::request::{ReadRequest, ReadResult};
@@ -14,7 +15,27 @@ impl MessageStore {
         if self.is_light(request.topic, request.queue_id) {
             return self.read_light(request).map(|(result, _)| result);
         }
-        self.or_remote(request, self.state.read(request).map(|read| (read, Vec::new()))).map(|(read, _)| read)
+        let limits = self.state.read_limits.read().clone();
+        self.read_within(request, &limits)
+    }
+
+    /// Reads messages of a consume queue for the broker's own work. Only the request limits how many, and not the settings for
+    /// responses to consumers.
+    pub fn read_batch(&self, request: &ReadRequest<'_>) -> Result<ReadResult, StoreError> {
+        let limits = ReadLimits {
+            memory_bytes_max: usize::MAX,
+            memory_count_max: usize::MAX,
+            disk_bytes_max: usize::MAX,
+            disk_count_max: usize::MAX,
+            count_max: usize::MAX,
+            ..*self.state.read_limits.read()
+        };
+        self.read_within(request, &limits)
+    }
+
+    fn read_within(&self, request: &ReadRequest<'_>, limits: &ReadLimits) -> Result<ReadResult, StoreError> {
+        let local = self.state.read(request, limits).map(|read| (read, Vec::new()));
+        self.or_remote(request, local).map(|(read, _)| read)
     }
 
     /// The message at an offset of a queue. It bears that offset, unless the queue is a light one.

@@ -50,6 +50,18 @@ fn neighbours_in_the_log_are_one_slice_and_strangers_are_not() {
 }
 
 #[test]
+fn a_batch_for_the_broker_is_limited_by_its_request_alone() {
+    let rig = Rig::new(FlushDiskType::Async);
+    (0..300).for_each(|_| _ = rig.send("T", 0, b"x"));
+    let all = ReadRequest { count_max: 256, ..request("T", 0, 0) };
+    assert_eq!(rig.store().read(&all).unwrap().count, 32);
+    let batch = rig.store().read_batch(&all).unwrap();
+    assert_eq!((batch.count, batch.next_begin_offset), (256, 256));
+    let half = ReadRequest { bytes_max: Some(batch.bytes / 2), ..all };
+    assert_eq!(rig.store().read_batch(&half).unwrap().count, 128);
+}
+
+#[test]
 fn a_read_returns_no_more_than_its_limits_but_always_the_first() {
     let rig = Rig::new(FlushDiskType::Async);
     for _ in 0..200 {
