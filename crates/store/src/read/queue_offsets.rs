@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 use protocol::message::{RecordHead, record_head};
 
-use crate::commit_log::{Record, queue_offset, set_queue_offset};
+use crate::commit_log::{HEAD_BYTES, Record, queue_offset, set_queue_offset};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::state::StoreState;
@@ -46,8 +46,11 @@ impl StoreState {
     /// The place of the message that begins at a physical offset, when the queue has it.
     pub(crate) fn place_of(&self, queue: &ConsumeQueue, position: u64) -> Result<Option<u64>, StoreError> {
         let (mut low, mut high) = (queue.min_offset(), queue.max_offset());
+        // The offset that the message bears usually ends the search at once. It is not verified, so it only says where to begin.
+        let head = self.segments.read_cached(position, HEAD_BYTES).ok().flatten();
+        let mut guess = head.and_then(|head| queue_offset(&head)).filter(|own| (low..high).contains(own));
         while low < high {
-            let middle = low + (high - low) / 2;
+            let middle = guess.take().unwrap_or(low + (high - low) / 2);
             // Some places stand for no message.
             let mut at = middle;
             let mut unit = queue.unit(at)?;

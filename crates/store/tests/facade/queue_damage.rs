@@ -92,6 +92,17 @@ fn no_flipped_bit_of_a_position_makes_a_message_one_without_a_place() {
 }
 
 #[test]
+fn the_place_of_a_message_is_found_without_a_search_of_its_queue() {
+    let mut rig = filled();
+    rig.restart();
+    let queue = rig.store().queue("T", 0).unwrap();
+    let position = queue.unit(5).unwrap().unwrap().physical_offset;
+    // A search would pass unit 25.
+    rig.disk.lose(FILE.as_ref(), 0..400);
+    assert_eq!(rig.store().place_of(&queue, position).unwrap(), Some(5));
+}
+
+#[test]
 fn a_message_of_a_deleted_topic_is_no_sign_of_damage_in_the_next_one_of_its_name() {
     let rig = Rig::new(FlushDiskType::Sync);
     let body = vec![0; 512 - record("T", 0, b"", "").len()];

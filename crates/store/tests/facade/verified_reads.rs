@@ -284,11 +284,12 @@ fn a_queue_whose_tags_codes_are_addresses_of_rocketmqs_extension_is_served_witho
 
 #[test]
 fn a_damaged_unit_does_not_hide_another_message_from_a_search_by_position() {
-    // The search begins at unit 6.
+    // The search begins at unit 6, because the message bears an offset that its queue does not have.
     for (byte, bits, offset) in [(3, 1, 9), (6, 4, 3)] {
         let (rig, _) = classic();
         let queue = rig.store().queue("T", 0).unwrap();
         let position = queue.unit(offset).unwrap().unwrap().physical_offset;
+        rig.flip_log(position + 21, 1);
         flip(&rig.disk, "/store/consumequeue/T/0/00000000000000000000", 6 * 20 + byte, bits);
         let search = || rig.store().place_of(&rig.store().queue("T", 0).unwrap(), position);
         let place = search().or_else(|_| rig.store().rebuild_queues().and_then(|()| search()));
