@@ -21,7 +21,10 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
     if own.place == Place::Retired {
         return Some(retired(own, leader));
     }
-    if own.is_founding && view.others.iter().any(|one| one.place == Place::Undisclosed) {
+    // A founder beside a store that is not disclosed has lost to a rival, and has no message.
+    let has_lost =
+        |one: &ReplicaFacts| one.is_founding && view.all().any(|one| one.place == Place::Undisclosed);
+    if has_lost(own) {
         return Some(lost_founding(own));
     }
     if leader.is_some() || (doing(Activity::Follows).is_some() && doing(Activity::Elected).is_none()) {
@@ -40,7 +43,7 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
     if let Some(refused) = view.all().filter(is_held_up).find_map(name_refused) {
         return Some(refused);
     }
-    let Some(best) = group.holders.first() else {
+    let Some(best) = group.holders.first().filter(|one| !has_lost(one)) else {
         return group.only_on_standbys().or_else(|| outside(own, None)).or_else(|| group.unfounded());
     };
     if best.is_founding && group.awaits_first_election() {

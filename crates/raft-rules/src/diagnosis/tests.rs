@@ -176,6 +176,15 @@ fn a_founder_blames_a_volume_only_if_a_store_that_it_has_met_is_gone() {
 }
 
 #[test]
+fn an_empty_replica_beside_two_rival_founders_blames_no_volume() {
+    let own = ReplicaFacts { place: Place::Empty, last: None, ..member(5, 4, 0) };
+    let loser = ReplicaFacts { is_founding: true, ..member(5, 1, 0) };
+    let winner = ReplicaFacts { node: 0, place: Place::Undisclosed, ..ReplicaFacts::default() };
+    let said = diagnose(&GroupView { own, others: vec![winner, loser] }).map(|found| found.to_string());
+    assert!(!said.as_ref().is_some_and(|said| said.contains("volume")), "{said:?}");
+}
+
+#[test]
 fn the_volume_of_a_replica_that_has_not_joined_yet_is_not_blamed() {
     let mut own = member(3, 0, 5);
     own.peers[2].is_voter = false;
