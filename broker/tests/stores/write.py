@@ -279,7 +279,7 @@ def write_passwords(program: str, directory: str, mode: str) -> None:
 
 
 def write_purged(program: str, directory: str, mode: str) -> None:
-    """Topics that were purged and made again. One purge precedes a restart, and the others a kill."""
+    """Topics that were purged and created again. One purge precedes a restart, and the others a kill."""
     for topics, how in ((["Notes"], signal.SIGTERM), (["Orders", "%DLQ%Billing"], signal.SIGKILL)):
         process, client = start(program, directory, mode)
         for topic in topics:

@@ -156,7 +156,7 @@ impl RaftLogStorage<Types> for LogStore {
         let replica = &self.replica;
         let _wait = replica.disk_waits.begin();
         *replica.vote_sync_began.lock() = Some(replica.runtime.now());
-        // On another thread, so that this one goes on to refuse pre-votes and to answer greetings.
+        // On another thread, so that this one still refuses pre-votes and answers greetings.
         let log = self.log.clone();
         let saved = replica.runtime.syncing(move || log.save_vote(vote)).await;
         *replica.vote_sync_began.lock() = None;

@@ -41,7 +41,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a call keeps the shared connection from other calls.
 const TURN_MAX: Duration = Duration::from_millis(1500);
-/// How long a voter may take: it syncs its vote. A candidate loses nothing by this wait, because it goes on asking for pre-votes.
+/// How long a voter may take: it syncs its vote. A candidate loses nothing by this wait, because it keeps asking for pre-votes.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

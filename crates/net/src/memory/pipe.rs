@@ -30,10 +30,10 @@ pub(super) struct Pipe {
 
 #[derive(Default)]
 struct PipeState {
-    /// The bytes under way, and when they arrive.
+    /// The bytes in flight, and when they arrive.
     chunks: VecDeque<(Instant, Bytes)>,
     bytes: usize,
-    /// The writer has gone: the reader finds the end behind the bytes under way.
+    /// The writer has gone: the reader finds the end behind the bytes in flight.
     is_finished: bool,
     /// The reader has gone, or the connection broke.
     is_broken: bool,
