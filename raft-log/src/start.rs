@@ -237,6 +237,7 @@ fn open(
     let shape = config.shape(segments.segment_bytes());
     migrations::remove_spare_segments(&*disk, &segments);
     let log = Arc::new(Log::open(Opening {
+        node: config.node,
         runtime: config.runtime.clone(),
         disk: disk.clone(),
         directory: directory.clone(),

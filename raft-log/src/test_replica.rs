@@ -94,6 +94,7 @@ impl TestReplica {
 
     pub(crate) fn open(&self, flush: FlushMode) -> Result<Log, LogError> {
         Log::open(Opening {
+            node: 0,
             runtime: Runtime::system(),
             disk: Arc::new(self.disk.clone()),
             directory: "/raft".into(),

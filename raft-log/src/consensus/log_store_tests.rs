@@ -28,6 +28,7 @@ fn open(disk: &MemDisk, flush: FlushMode, fatal: &Fatal) -> (LogStore, StateMach
     let callbacks = Arc::new(FlushCallbacks::new(flush, fatal.clone()));
     let on_flushed = callbacks.clone();
     let opening = Opening {
+        node: 0,
         runtime: Runtime::system(),
         disk: disk.clone(),
         directory: "/raft".into(),

@@ -84,6 +84,7 @@ pub fn begin_new_group(
         return Err(LogError::NoGroup);
     }
     let log = Log::open(Opening {
+        node: config.node,
         runtime: config.runtime.clone(),
         disk: disk.clone(),
         directory: config.directory.clone(),

@@ -40,6 +40,7 @@ const UNCHECKED_MS: u64 = 500;
 /// A log.
 #[derive(Debug)]
 pub(crate) struct Log {
+    node: u64,
     runtime: Runtime,
     disk: Arc<dyn Disk>,
     segments: Arc<Segments>,

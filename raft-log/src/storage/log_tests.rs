@@ -50,6 +50,7 @@ fn open_sized(
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let segments = Arc::new(Segments::open(shared.clone(), "/commitlog".into(), segment_bytes)?);
     Log::open(Opening {
+        node: 0,
         runtime,
         disk: shared,
         directory: "/raft".into(),

@@ -14,22 +14,29 @@ const BLOCK_BYTES: u64 = 4096;
 const STRETCH_BYTES: u64 = 256 * 1024;
 /// Larger appends would save few changes of metadata, and the disk would write everything twice when it is busiest.
 const APPEND_BYTES_MAX: u64 = STRETCH_BYTES / 8;
+/// The stretches of successive replicas begin so far apart. The sync with the zeros is slow, and a majority must not have it at once.
+const STAGGER_BYTES: u64 = STRETCH_BYTES / 8 * 3;
 
 impl Segments {
-    /// Prepares the blocks behind an append, if that is due. Only the thread that writes may call this, with the last bytes of the log.
-    pub fn prefill_behind(&self, appended: Range<u64>) {
+    /// Prepares the blocks behind an append, if that is due for the replica with this number. Only the thread that writes may call
+    /// this, with the last bytes of the log.
+    pub fn prefill_behind(&self, appended: Range<u64>, replica: u64) {
         let (at, len) = (appended.end % self.segment_bytes, appended.end - appended.start);
-        if len > APPEND_BYTES_MAX || at < STRETCH_BYTES || at % STRETCH_BYTES >= len {
-            return;
-        }
+        let Some(bytes) = due_bytes(at, len, replica) else { return };
         let Some(segment) = self.segment_at(appended.end) else { return };
         let Some(file) = segment.file.get() else { return };
-        let end = (at + 1).next_multiple_of(STRETCH_BYTES).min(self.segment_bytes);
+        let end = (at + bytes).min(self.segment_bytes);
         // One large write would get a large page of the cache, and each sync would write all of it.
         // The log needs none of these writes: a full or failing disk is reported by the next append or sync.
         let _ = (at.div_ceil(BLOCK_BYTES)..end / BLOCK_BYTES)
             .try_for_each(|block| file.write_at(block * BLOCK_BYTES, &[0; BLOCK_BYTES as usize]));
     }
+}
+
+/// The rest of the stretch that an append of `len` bytes has entered. The append ends at `at` in its segment.
+fn due_bytes(at: u64, len: u64, replica: u64) -> Option<u64> {
+    let entered = at.wrapping_add(replica.wrapping_mul(STAGGER_BYTES)) % STRETCH_BYTES;
+    (len <= APPEND_BYTES_MAX && at >= STRETCH_BYTES && entered < len).then_some(STRETCH_BYTES - entered)
 }
 
 #[cfg(test)]
@@ -52,7 +59,7 @@ mod tests {
         let ones = vec![1; (range.end - range.start) as usize];
         segments.write_at(range.start, &[IoSlice::new(&ones)]).unwrap();
         let before = disk.changes();
-        segments.prefill_behind(range);
+        segments.prefill_behind(range, 0);
         disk.changes() - before
     }
 
@@ -83,10 +90,26 @@ mod tests {
             append(&disk, &segments, 0..end);
             segments.sync(0, end).unwrap();
             disk.fail_write(1 + seed * 8, ErrorKind::StorageFull);
-            segments.prefill_behind(end - 100..end);
+            segments.prefill_behind(end - 100..end, 0);
             disk.crash_with(seed);
             let bytes = open(&disk).read(0, SEGMENT_BYTES as usize).unwrap();
             assert!((0..).zip(bytes).all(|(at, byte)| byte == u8::from(at < end)), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn each_replica_fills_all_blocks_and_no_two_do_so_for_the_same_append() {
+        for len in [100, 1_200, APPEND_BYTES_MAX] {
+            let mut filled_to = [None; 5];
+            for at in (len..8 * STRETCH_BYTES).step_by(len as usize) {
+                let due = (0..5).filter_map(|replica| Some((replica, due_bytes(at, len, replica as u64)?)));
+                assert!(due.clone().count() <= 1, "{len} bytes before {at}");
+                for (replica, bytes) in due {
+                    let before = filled_to[replica].replace(at + bytes);
+                    assert!(before.is_none_or(|end| end + STRETCH_BYTES == at + bytes));
+                }
+            }
+            assert!(filled_to.iter().all(|end| *end > Some(7 * STRETCH_BYTES)), "{filled_to:?}");
         }
     }
 }

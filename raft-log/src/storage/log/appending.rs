@@ -46,7 +46,7 @@ impl Log {
     pub(crate) fn write(&self, plan: &AppendPlan) -> Result<(), LogError> {
         plan.write(&self.segments)?;
         if self.flusher.mode == FlushMode::Sync {
-            self.segments.prefill_behind(plan.span());
+            self.segments.prefill_behind(plan.span(), self.node);
         }
         Ok(())
     }

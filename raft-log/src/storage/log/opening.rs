@@ -26,6 +26,7 @@ use crate::storage::vote::VoteFile;
 
 /// The input to open a log.
 pub(crate) struct Opening {
+    pub(crate) node: u64,
     pub(crate) runtime: Runtime,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) directory: PathBuf,
@@ -39,7 +40,7 @@ pub(crate) struct Opening {
 impl Log {
     /// Opens and recovers a log.
     pub(crate) fn open(opening: Opening) -> Result<Self, LogError> {
-        let Opening { runtime, disk, directory, segments, shape, .. } = opening;
+        let Opening { node, runtime, disk, directory, segments, shape, .. } = opening;
         take_directory(&*disk, &directory)?;
         let mut manifest = ManifestFile::open(&runtime, &*disk, &directory, &shape, &segments)?;
         let (mut durable_mark, marked) = SlotFile::open(&*disk, &directory.join("durable"))?;
@@ -97,6 +98,7 @@ impl Log {
         };
         tracing::info!(from, end = tail.end, last = ?tail.last, purged = ?tail.purged, lost_power, "log recovered");
         let log = Self {
+            node,
             runtime,
             disk,
             segments,
