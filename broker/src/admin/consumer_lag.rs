@@ -36,6 +36,9 @@ const QUEUES_MAX: usize = 500_000;
 /// In GET_CONSUME_STATS for one topic: asks for the positions of a group that pops. The response has them by queue, as JSON.
 const POP_POSITIONS: &str = "popPositions";
 
+/// In GET_BROKER_CONSUME_STATS: asks for one row for each group and topic, with the sums over its queues. The response has the field too.
+const QUEUE_SUMS: &str = "queueSums";
+
 /// Counts the queues of an answer. A topic may have many, and a group may consume many topics.
 #[derive(Debug, Default)]
 struct Room(usize);
@@ -169,12 +172,14 @@ fn of_broker(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
     };
     let mut room = Room::default();
     let times = StoreTimes::new(&parts.store);
+    let wants_sums = request.command.ext_fields.contains(QUEUE_SUMS);
+    // The sums replace GET_CONSUME_STATS, so they include light queues.
+    let find = |name: &str| if wants_sums { parts.topic_writer.find(name) } else { parts.topics.get(name) };
     let groups = parts.groups.read().names();
     for group in groups.into_iter().filter(|group| group != DEAD_LETTERS_GROUP) {
         let mut list = Vec::new();
         for topic in topics_of(parts, &group) {
-            let Some(topic) = parts.topics.get(&topic).filter(|topic| !header.is_order || topic.config.order)
-            else {
+            let Some(topic) = find(&topic).filter(|topic| !header.is_order || topic.config.order) else {
                 continue;
             };
             room.take(&topic)?;
@@ -184,12 +189,28 @@ fn of_broker(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
                 body.total_diff += offset.lag();
                 body.total_inflight_diff += offset.in_flight();
             }
-            list.push(stats);
+            list.push(if wants_sums { summed(stats) } else { stats });
         }
         body.consume_stats_list.push(BTreeMap::from([(group, list)]));
     }
     times.finish(request)?;
-    Ok(success().with_body(body.encode()))
+    let response = success().with_body(body.encode());
+    Ok(if wants_sums { response.with_ext(QUEUE_SUMS, "true") } else { response })
+}
+
+/// The ends and the lags of a topic's queues as one row, under the name of the first queue.
+fn summed(stats: ConsumeStats) -> ConsumeStats {
+    let queues = || stats.offset_table.values();
+    let broker_offset = queues().map(|queue| queue.broker_offset).sum();
+    let lag: i64 = queues().map(|queue| queue.lag().max(0)).sum();
+    let row = OffsetWrapper {
+        broker_offset,
+        consumer_offset: broker_offset - lag,
+        last_timestamp: queues().map(|queue| queue.last_timestamp).max().unwrap_or(0),
+        ..OffsetWrapper::default()
+    };
+    let first = stats.offset_table.into_keys().next();
+    ConsumeStats { offset_table: first.map(|queue| (queue, row)).into_iter().collect(), ..stats }
 }
 
 /// QUERY_CONSUME_TIME_SPAN: the times of the first and last message of each queue, and of the group's position.
