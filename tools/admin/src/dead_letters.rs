@@ -3,12 +3,13 @@
 //! Each queue of a dead-letter topic has one position, which is the offset of [`DEAD_LETTERS_GROUP`]. The dead letters from there on are
 //! open. Always true: a resend moves the position past a dead letter only after a broker has confirmed its redelivery.
 
+use std::io;
 use std::ops::Range;
 
 use client::Message;
 use protocol::body::{Body, MessageQueue, SubscriptionGroupConfig};
 use protocol::header::{SendMessageRequestHeader, SendMessageResponseHeader};
-use protocol::message::compress;
+use protocol::message::{MessageExt, compress};
 use protocol::message_id::OffsetMessageId;
 use protocol::topic::{self, DEAD_LETTERS_GROUP};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag};
@@ -97,14 +98,36 @@ impl DeadLetters {
             }
             *offset = pulled.next;
             if let Some(message) = message.filter(|_| at < self.open.end) {
-                return Ok(Some(Found {
-                    broker: self.queue.broker_name.clone(),
-                    address: self.address.clone(),
-                    message,
-                }));
+                return Ok(Some(self.found(message)));
             }
         }
         Ok(None)
+    }
+
+    /// Calls `show` with each open dead letter. One pull brings many, and only one is decoded at a time.
+    pub(crate) async fn list(
+        &self,
+        session: &Session,
+        mut show: impl FnMut(&Found) -> io::Result<()>,
+    ) -> anyhow::Result<()> {
+        let Range { start: mut offset, end } = self.open;
+        while offset < end {
+            let mut shown = Ok(());
+            let each = |message: MessageExt| {
+                if shown.is_ok() && message.queue_offset.cast_signed() < end {
+                    shown = show(&self.found(message));
+                }
+            };
+            let (_, next) =
+                offsets::pull_each(session, &self.address, &self.queue, "*", offset, end - offset, each)
+                    .await?;
+            shown?;
+            if next <= offset {
+                break;
+            }
+            offset = next;
+        }
+        Ok(())
     }
 
     /// Resends a dead letter of this queue, and closes it if it is the first open one.
@@ -141,6 +164,10 @@ impl DeadLetters {
             self.open.start += count;
         }
         Ok(count)
+    }
+
+    fn found(&self, message: MessageExt) -> Found {
+        Found { broker: self.queue.broker_name.clone(), address: self.address.clone(), message }
     }
 
     async fn deliver(&self, session: &Session, letter: &Found, how: Resend) -> Result<Outcome, AdminError> {

@@ -13,6 +13,7 @@ use protocol::json::Value;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, topic};
 
 use crate::error::AdminError;
+use crate::overlap::{Lookups, ask_all};
 use crate::session::{Session, address_in, reachable};
 use crate::{lite, text};
 
@@ -88,8 +89,8 @@ pub async fn stats(
     topic: Option<&str>,
 ) -> Result<ConsumeStats, AdminError> {
     let mut all = ConsumeStats::default();
-    for address in brokers.values() {
-        let one = stats_at(session, address, group, topic).await?;
+    for one in ask_all(brokers.values(), |address| stats_at(session, address, group, topic)).await {
+        let one = one?;
         all.offset_table.extend(one.offset_table);
         all.consume_tps += one.consume_tps;
     }
@@ -105,6 +106,21 @@ pub async fn connection_at(
     let header = GetConsumerConnectionListRequestHeader { consumer_group: group.into() };
     let request = RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header);
     session.body_of(address, request).await
+}
+
+/// The members of all these groups at one broker; `None` for a group without any.
+pub(crate) async fn connections_at(
+    session: &Session,
+    address: &str,
+    groups: &SubscriptionGroupWrapper,
+) -> Result<BTreeMap<String, Option<ConsumerConnection>>, AdminError> {
+    let lookups = Lookups::new(session, groups.subscription_group_table.keys(), |group| async move {
+        match connection_at(session, address, group).await {
+            Err(error) if error.is(ResponseCode::ConsumerNotOnline) => Ok(None),
+            response => response.map(Some),
+        }
+    });
+    Ok(lookups.all().await?.into_iter().map(|(group, members)| (group.clone(), members)).collect())
 }
 
 /// The members of a group, from the first of these brokers that has any.

@@ -30,6 +30,7 @@ mod migration;
 pub mod offsets;
 mod options;
 mod output;
+pub mod overlap;
 mod peer_address;
 mod pretty;
 mod printable;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ pub struct Session {
     pub(crate) credentials_file: Option<PathBuf>,
     has_asked: AtomicBool,
     has_response: AtomicBool,
+    overloads: AtomicU64,
     /// The first request that a server has denied, until that is reported. Commands skip what fails, and must not hide this.
     denial: Mutex<Option<AdminError>>,
     /// The zone in which times are shown and read.
@@ -75,6 +76,7 @@ impl Session {
             credentials_file: None,
             has_asked: AtomicBool::new(false),
             has_response: AtomicBool::new(false),
+            overloads: AtomicU64::new(0),
             denial: Mutex::default(),
             zone: runtime::time_zone(),
         }
@@ -103,6 +105,11 @@ impl Session {
     /// Whether servers were asked, and none is known to have responded. Wrong settings are the likely cause then.
     pub(crate) fn is_unanswered(&self) -> bool {
         self.has_asked.load(Relaxed) && !self.has_response.load(Relaxed)
+    }
+
+    /// How many requests a server has refused as busy, or left without a response.
+    pub(crate) fn overloads(&self) -> u64 {
+        self.overloads.load(Relaxed)
     }
 
     /// All name servers.
@@ -142,7 +149,13 @@ impl Session {
         command: RemotingCommand,
     ) -> Result<RemotingCommand, AdminError> {
         self.has_asked.store(true, Relaxed);
-        let response = self.client.call_after_lookup(address, command, ANSWER_TIMEOUT).await?;
+        let response = self.client.call_after_lookup(address, command, ANSWER_TIMEOUT).await;
+        let is_overload = match &response {
+            Ok(response) => ResponseCode::SystemBusy == response.code,
+            Err(error) => !error.is_unsent(),
+        };
+        self.overloads.fetch_add(is_overload.into(), Relaxed);
+        let response = response?;
         self.has_response.store(true, Relaxed);
         if auth::is_refusal(&response) {
             self.note_denial(AdminError::refused(address, response.clone()));

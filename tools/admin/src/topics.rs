@@ -135,9 +135,12 @@ pub async fn stats_at(session: &Session, address: &str, topic: &str) -> Result<T
     session.body_of(address, RemotingCommand::request_with(RequestCode::GetTopicStatsInfo, &header)).await
 }
 
-/// The groups that consume a topic, from the first broker that has it.
-pub async fn consumed_by(session: &Session, topic: &str) -> Result<Vec<String>, AdminError> {
-    let brokers = session.brokers_of(topic).await?;
+/// The groups that consume a topic, from the first of its brokers.
+pub(crate) async fn consumed_by(
+    session: &Session,
+    brokers: &BTreeMap<String, String>,
+    topic: &str,
+) -> Result<Vec<String>, AdminError> {
     let Some(address) = brokers.values().next() else { return Ok(Vec::new()) };
     consumed_at(session, address, topic).await
 }

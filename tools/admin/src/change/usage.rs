@@ -16,6 +16,7 @@ use super::targets::Master;
 use crate::dead_letters::DeadLetters;
 use crate::doctor::words::{one_line, several, span};
 use crate::error::AdminError;
+use crate::overlap::Lookups;
 use crate::session::Session;
 use crate::{groups, offsets, signatures, topics};
 
@@ -171,8 +172,9 @@ async fn topic_use(session: &Session, address: &str, topic: &str) -> Result<Vec<
     harms.extend(
         age_ms.filter(|ms| *ms < IN_USE_FOR_MS).map(|ms| format!("it took a message {} ago", span(ms))),
     );
-    for group in &consuming {
-        let members = groups::connection_at(session, address, group).await;
+    let mut lookups =
+        Lookups::new(session, &consuming, |group| groups::connection_at(session, address, group));
+    while let Some((group, members)) = lookups.next().await {
         if none_if(members, ResponseCode::ConsumerNotOnline)?.subscription_table.contains_key(topic) {
             harms.push(format!("group {group} has a connected consumer"));
         }
@@ -220,8 +222,10 @@ async fn unread(
         return Ok((all > 0).then(|| several(all, "unread message")));
     }
     let mut counts = Vec::new();
-    for group in consuming {
-        let rows = groups::stats_at(session, address, group, Some(topic)).await?.offset_table;
+    let mut lookups =
+        Lookups::new(session, consuming, |group| groups::stats_at(session, address, group, Some(topic)));
+    while let Some((group, stats)) = lookups.next().await {
+        let rows = stats?.offset_table;
         let mut rows = BTreeMap::from_iter(rows.into_iter().map(|(queue, row)| (queue.queue_id, row)));
         // A lite group has one row, which counts only the lite topics that it has subscribed to.
         if rows.keys().any(|id| *id < 0) {

@@ -1,6 +1,6 @@
 //! `brokerConsumeStats`: how far every group is behind at one broker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::tz::TimeZone;
 use protocol::body::{ConsumeStatsList, MessageQueue, OffsetWrapper};
@@ -10,6 +10,7 @@ use protocol::{RemotingCommand, RequestCode, own_fields};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::Lookups;
 use crate::text::{front, time_seconds};
 
 pub(crate) const COMMAND: Command = Command {
@@ -28,14 +29,15 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let header = GetConsumeStatsInBrokerHeader { is_order: call.given.truth("o").unwrap_or_default() };
     let request = RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header)
         .with_ext(own_fields::COMMITTED_OFFSETS, "true");
-    let list: ConsumeStatsList = call.session.body_of(call.given.need("b"), request).await?;
+    let (session, address) = (call.session, call.given.need("b"));
+    let list: ConsumeStatsList = session.body_of(address, request).await?;
     let level = call.given.number("l")?.unwrap_or(0);
+    let untimed = rows(&list).into_iter().filter(|(_, queue, offsets)| lags_without_time(queue, offsets));
+    let queues: BTreeSet<&MessageQueue> = untimed.map(|(_, queue, _)| queue).collect();
+    let mut lookups = Lookups::new(session, queues, |queue| crate::offsets::min(session, address, queue));
     let mut min_offsets = BTreeMap::new();
-    for (_, queue, offsets) in rows(&list) {
-        if lags_without_time(queue, offsets) && !min_offsets.contains_key(queue) {
-            let min = crate::offsets::min(call.session, call.given.need("b"), queue).await;
-            min_offsets.insert(queue, min.unwrap_or(0));
-        }
+    while let Some((queue, min)) = lookups.next().await {
+        min_offsets.insert(queue, min.unwrap_or(0));
     }
     call.out.show(&table(&list, &min_offsets, level, &call.session.zone), Shown::body(&list))?;
     Ok(())

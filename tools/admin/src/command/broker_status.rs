@@ -8,6 +8,7 @@ use protocol::{RemotingCommand, RequestCode};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::ask_all;
 
 pub(crate) const COMMAND: Command = Command {
     name: "brokerStatus",
@@ -21,11 +22,13 @@ pub(crate) const COMMAND: Command = Command {
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let name_each = !call.given.has("b");
-    for address in call.brokers().await? {
-        let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-        let figures: KVTable = call.session.body_of(&address, request).await?;
+    let addresses = call.brokers().await?;
+    let request = || RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
+    let responses = ask_all(&addresses, |address| call.session.body_of(address, request())).await;
+    for (address, response) in addresses.iter().zip(responses) {
+        let figures: KVTable = response?;
         let text = lines(name_each.then_some(address.as_str()), &figures.table);
-        call.out.show(&text, Shown::body(&figures.table).text("brokerAddr", &address))?;
+        call.out.show(&text, Shown::body(&figures.table).text("brokerAddr", address))?;
     }
     Ok(())
 }

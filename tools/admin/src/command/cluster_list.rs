@@ -9,6 +9,7 @@ use protocol::{RemotingCommand, RequestCode};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::ask_all;
 use crate::text::{fixed, now_millis};
 
 pub(crate) const COMMAND: Command = Command {
@@ -32,13 +33,15 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let interval: Option<u64> = call.given.number("i")?;
     loop {
         let info = call.session.cluster_info().await?;
-        let mut rows = Vec::new();
-        for (cluster, broker, id, address) in replicas(&info, call.given.value("c")) {
-            let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-            // A broker that does not answer, or denies the request, stays in the list with empty figures: scripts wait for its row.
-            let figures = call.session.body_of::<KVTable>(&address, request).await.unwrap_or_default().table;
-            rows.push((cluster, broker, id, address, figures));
-        }
+        let session = call.session;
+        let rows =
+            ask_all(replicas(&info, call.given.value("c")), |(cluster, broker, id, address)| async move {
+                let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
+                // A broker that does not answer, or denies the request, stays in the list with empty figures: scripts wait for its row.
+                let figures = session.body_of::<KVTable>(&address, request).await.unwrap_or_default().table;
+                (cluster, broker, id, address, figures)
+            });
+        let rows = rows.await;
         let versions = rows.iter().filter_map(|(.., figures)| figures.get("brokerVersionDesc"));
         let version_width = versions.map(String::len).fold(VERSION_WIDTH_MIN, usize::max);
         let header = if call.given.has("m") { totals_header() } else { load_header(version_width) };

@@ -7,8 +7,11 @@ use protocol::body::{ConsumeStats, ConsumeType, ConsumerConnection, MessageQueue
 use protocol::{ResponseCode, topic};
 
 use crate::call::{Call, Command};
+use crate::error::AdminError;
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::{Lookups, ask_all};
+use crate::session::Session;
 use crate::text::{fixed, front, time_seconds};
 use crate::{groups, lite, topics, version};
 
@@ -60,9 +63,12 @@ async fn clients(
     let mut found = BTreeMap::new();
     for address in brokers.values() {
         let Ok(connection) = groups::connection_at(call.session, address, group).await else { continue };
-        for member in connection.connection_set {
-            let asked = groups::running_info(call.session, address, group, &member.client_id, false).await;
-            let Ok(info) = asked else { continue };
+        let members = &connection.connection_set;
+        let infos = ask_all(members, |member| {
+            groups::running_info(call.session, address, group, &member.client_id, false)
+        });
+        for (member, info) in members.iter().zip(infos.await) {
+            let Ok(info) = info else { continue };
             let ip = member.client_id.split('@').next().unwrap_or_default().to_owned();
             found.extend(info.mq_table.into_keys().map(|queue| (queue, ip.clone())));
         }
@@ -121,28 +127,41 @@ async fn all_groups(call: Call<'_>) -> anyhow::Result<()> {
     // A lite group needs no retry topic.
     routes.extend(lite::parents_of_groups(call.session).await);
     let mut is_empty = true;
-    for (group, name) in &routes {
+    let session = call.session;
+    let mut lookups = Lookups::new(session, &routes, |(group, name)| progress(session, group, name));
+    while let Some(((group, _), progress)) = lookups.next().await {
         // An error about one group must not hide the others.
-        let Ok(brokers) = call.session.brokers_of(name).await else { continue };
-        let stats = groups::stats(call.session, &brokers, group, None).await;
-        let connection = match groups::connection(call.session, &brokers, group).await {
-            Err(error) if error.is(ResponseCode::ConsumerNotOnline) => Ok(ConsumerConnection::default()),
-            connection => connection,
-        };
-        if let (Ok(stats), Ok(connection)) = (stats, connection) {
-            let shown = Shown::default()
-                .text("consumerGroup", group)
-                .value("members", &connection.connection_set)
-                .value("consumeTps", &stats.consume_tps)
-                .value("diffTotal", &diff_total(&stats));
-            call.out.show(&group_line(group, &stats, &connection), shown)?;
-            is_empty = false;
-        }
+        let Ok((stats, connection)) = progress else { continue };
+        let shown = Shown::default()
+            .text("consumerGroup", group)
+            .value("members", &connection.connection_set)
+            .value("consumeTps", &stats.consume_tps)
+            .value("diffTotal", &diff_total(&stats));
+        call.out.show(&group_line(group, &stats, &connection), shown)?;
+        is_empty = false;
     }
     if is_empty {
         call.session.fail_on_denial()?;
     }
     Ok(())
+}
+
+/// The offsets and the members of a group, at the brokers of this topic.
+async fn progress(
+    session: &Session,
+    group: &str,
+    topic: &str,
+) -> Result<(ConsumeStats, ConsumerConnection), AdminError> {
+    let brokers = session.brokers_of(topic).await?;
+    let (stats, connection) = tokio::join!(
+        groups::stats(session, &brokers, group, None),
+        groups::connection(session, &brokers, group),
+    );
+    let connection = match connection {
+        Err(error) if error.is(ResponseCode::ConsumerNotOnline) => ConsumerConnection::default(),
+        connection => connection?,
+    };
+    Ok((stats?, connection))
 }
 
 fn diff_total(stats: &ConsumeStats) -> i64 {

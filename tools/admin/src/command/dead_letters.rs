@@ -11,6 +11,7 @@ use crate::groups;
 use crate::messages::Found;
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::ask_all;
 use crate::procedure::DRY_RUN;
 use crate::session::MASTER_ID;
 use crate::story::topic_of;
@@ -42,14 +43,16 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
     // A broker that fails does not keep the dead letters of the others from their group.
     let mut failures = Vec::new();
     let mut queues = Vec::new();
-    for (broker, master) in masters(&call).await? {
-        let Some(address) = master else {
-            failures.push(format!("{broker} has no master, so its dead letters are left out"));
-            continue;
-        };
-        match DeadLetters::at(session, &address, group).await {
+    let responses = ask_all(masters(&call).await?, |(broker, master)| async move {
+        let address =
+            master.ok_or_else(|| format!("{broker} has no master, so its dead letters are left out"))?;
+        let here = DeadLetters::at(session, &address, group).await;
+        here.map_err(|error| format!("the dead letters of {broker} are left out: {error}"))
+    });
+    for response in responses.await {
+        match response {
             Ok(mut here) => queues.append(&mut here),
-            Err(error) => failures.push(format!("the dead letters of {broker} are left out: {error}")),
+            Err(failure) => failures.push(failure),
         }
     }
     if queues.is_empty() && failures.is_empty() {
@@ -79,10 +82,7 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
             let outcome = resend(&mut call, &mut letters).await;
             failures.extend(outcome.err().map(|error| format!("{}: {error}", letters.queue.broker_name)));
         } else {
-            let mut offset = letters.open.start;
-            while let Some(letter) = letters.next(session, &mut offset).await? {
-                show(&mut call, &letter, None)?;
-            }
+            letters.list(session, |letter| show(&mut call, letter, None)).await?;
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("; "));

@@ -11,6 +11,7 @@ use crate::call::{Call, Command};
 use crate::export::{self, user_groups, user_topics};
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::Lookups;
 use crate::session::{MASTER_ID, Session};
 use crate::text::properties;
 use crate::{groups, version};
@@ -129,8 +130,10 @@ fn load(
 /// Language and version of every consumer.
 async fn clients(session: &Session, address: &str, groups: &SubscriptionGroupWrapper) -> Vec<String> {
     let mut found = BTreeSet::new();
-    for group in groups.subscription_group_table.keys() {
-        let Ok(connection) = groups::connection_at(session, address, group).await else { continue };
+    let names = groups.subscription_group_table.keys();
+    let mut lookups = Lookups::new(session, names, |group| groups::connection_at(session, address, group));
+    while let Some((_, connection)) = lookups.next().await {
+        let Ok(connection) = connection else { continue };
         let client = |one: &protocol::body::Connection| {
             format!("{}%{}", one.language.name(), version::name(one.version))
         };

@@ -6,6 +6,7 @@ use protocol::message::MessageExt;
 
 use crate::call::{Call, Command};
 use crate::options::Opt;
+use crate::overlap::ask_all;
 use crate::session::Session;
 use crate::text::parse_time;
 use crate::{lite, message_text, messages};
@@ -80,8 +81,11 @@ pub(super) async fn query(
     cluster: Option<&str>,
 ) -> anyhow::Result<Vec<MessageExt>> {
     let mut found = Vec::new();
-    for (broker, address) in session.brokers_of(cluster.unwrap_or(&header.topic)).await? {
-        let here = messages::query_at(session, &broker, &address, header, false).await?;
+    let brokers = session.brokers_of(cluster.unwrap_or(&header.topic)).await?;
+    let responses =
+        ask_all(&brokers, |(broker, address)| messages::query_at(session, broker, address, header, false));
+    for (broker, here) in brokers.keys().zip(responses.await) {
+        let here = here?;
         if usize::try_from(header.max_num).is_ok_and(|max| here.len() >= max) {
             crate::warn(&format!(
                 "broker {broker} may have more messages with the key than the latest {}; ask for more, or for an earlier time with -e",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use anyhow::ensure;
-use protocol::body::{ALL_LITE_TOPICS, MessageQueue, ResetOffsetBody};
+use protocol::body::{ALL_LITE_TOPICS, MessageQueue, ResetOffsetBody, TopicOffset};
 use protocol::light;
 
 use crate::broker_options::name_at;
@@ -12,6 +12,7 @@ use crate::call::{Call, Command};
 use crate::doctor::words::several;
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::Lookups;
 use crate::procedure::DRY_RUN;
 use crate::reset::{ALL_QUEUES, AT_END, Position, Reset};
 use crate::session::reachable;
@@ -145,21 +146,18 @@ async fn preview(
         let mut popped = reset.pop_positions(session, address).await?;
         // The reset of one queue names an offset, which skips the message that blocks an ordered group.
         popped.retain(|_, position| !position.is_ordered || only_queue.is_none());
-        for (queue, kept) in queues {
-            let committed = offsets::consumed(session, address, group, &queue).await?;
+        let mut lookups = Lookups::new(session, &queues, |(queue, kept)| async move {
+            let committed = offsets::consumed(session, address, group, queue).await?;
+            let wanted = match offset {
+                Some(offset) => kept_offset(offset, kept)?,
+                None => reset.target(session, address, queue).await?,
+            };
+            anyhow::Ok((committed, wanted))
+        });
+        while let Some(((queue, kept), found)) = lookups.next().await {
+            let (committed, wanted) = found?;
             let position = popped.get(&queue.queue_id).copied().or_else(|| committed.map(Position::at));
             let current = position.map(|position| position.next);
-            let wanted = match offset {
-                Some(offset) => {
-                    let max = kept.max_offset;
-                    ensure!(
-                        (0..=max + 1).contains(&offset),
-                        "offset {offset} is outside the queue, which ends at {max}"
-                    );
-                    offset.max(kept.min_offset).min(max)
-                }
-                None => reset.target(session, address, &queue).await?,
-            };
             let new = current.filter(|_| !may_skip).map_or(wanted, |current| current.min(wanted));
             let from =
                 Position { next: current.unwrap_or(0).max(kept.min_offset), ..position.unwrap_or_default() };
@@ -167,10 +165,17 @@ async fn preview(
             skipped += from.skipped(new, may_skip && reset.timestamp == AT_END && new >= kept.max_offset);
             let current = current.unwrap_or(-1);
             let text = format!("{:<32}  {:<8}  {current:<16}  {new}\n", queue.broker_name, queue.queue_id);
-            out.show(&text, Shown::body(&queue).value("currentOffset", &current).value("newOffset", &new))?;
+            out.show(&text, Shown::body(queue).value("currentOffset", &current).value("newOffset", &new))?;
         }
     }
     Ok(writeln!(out, "The group would consume {} again, and skip {skipped}.", several(repeated, "message"))?)
+}
+
+/// The nearest offset that the queue still has.
+fn kept_offset(offset: i64, kept: &TopicOffset) -> anyhow::Result<i64> {
+    let max = kept.max_offset;
+    ensure!((0..=max + 1).contains(&offset), "offset {offset} is outside the queue, which ends at {max}");
+    Ok(offset.max(kept.min_offset).min(max))
 }
 
 /// The queues with their new offsets, for `--json`.

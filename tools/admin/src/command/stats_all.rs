@@ -10,6 +10,7 @@ use crate::call::{Call, Command};
 use crate::groups;
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::{Lookups, ask_all};
 use crate::session::Session;
 use crate::text::{fixed, front};
 use crate::topics;
@@ -34,13 +35,14 @@ struct Traffic {
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     call.out.heading(&(header() + "\n"))?;
     let mut is_empty = true;
-    for name in topics::all(call.session).await?.topic_list {
-        let is_asked = call.given.value("t").is_none_or(|topic| topic == name);
-        if !is_asked || topic::is_retry(&name) || topic::is_dlq(&name) {
-            continue;
-        }
+    let (session, only_active) = (call.session, call.given.has("a"));
+    let mut names = topics::all(session).await?.topic_list;
+    names.retain(|name| call.given.value("t").is_none_or(|topic| topic == name));
+    names.retain(|name| !topic::is_retry(name) && !topic::is_dlq(name));
+    let mut lookups = Lookups::new(session, &names, |name| rows(session, name, only_active));
+    while let Some((_, rows)) = lookups.next().await {
         // A topic may be deleted while the command runs.
-        for row in rows(call.session, &name, call.given.has("a")).await.unwrap_or_default() {
+        for row in rows.unwrap_or_default() {
             call.out.show(&row.line(), row.shown())?;
             is_empty = false;
         }
@@ -62,23 +64,29 @@ struct Row {
 }
 
 async fn rows(session: &Session, topic: &str, only_active: bool) -> anyhow::Result<Vec<Row>> {
-    let brokers = session.brokers_of(topic).await?;
-    let incoming = traffic(session, &brokers, "TOPIC_PUT_NUMS", topic).await;
-    let groups = topics::consumed_by(session, topic).await?;
+    let brokers = &session.brokers_of(topic).await?;
+    let (incoming, groups) = tokio::join!(
+        traffic(session, brokers, "TOPIC_PUT_NUMS", topic),
+        topics::consumed_by(session, brokers, topic),
+    );
+    let groups = groups?;
     let row = |group, left, outgoing| Row { topic: topic.to_owned(), group, left, incoming, outgoing };
     if groups.is_empty() {
         let is_shown = !only_active || incoming.day > 0;
         return Ok(if is_shown { vec![row(None, 0, Traffic::default())] } else { Vec::new() });
     }
-    let mut rows = Vec::new();
-    for group in groups {
-        let outgoing = traffic(session, &brokers, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;
+    let mut lookups = Lookups::new(session, &groups, |group| async move {
+        let outgoing = traffic(session, brokers, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;
         if only_active && incoming.day == 0 && outgoing.day == 0 {
-            continue;
+            return None;
         }
-        let stats = groups::stats(session, &brokers, &group, Some(topic)).await.unwrap_or_default();
+        let stats = groups::stats(session, brokers, group, Some(topic)).await.unwrap_or_default();
         let left = stats.offset_table.values().map(|offsets| offsets.lag().max(0));
-        rows.push(row(Some(group), left.sum(), outgoing));
+        Some(row(Some(group.clone()), left.sum(), outgoing))
+    });
+    let mut rows = Vec::new();
+    while let Some((_, row)) = lookups.next().await {
+        rows.extend(row);
     }
     Ok(rows)
 }
@@ -86,13 +94,13 @@ async fn rows(session: &Session, topic: &str, only_active: bool) -> anyhow::Resu
 /// A statistic over all brokers; a broker that has none of it counts nothing.
 async fn traffic(session: &Session, brokers: &BTreeMap<String, String>, name: &str, key: &str) -> Traffic {
     let header = ViewBrokerStatsDataRequestHeader { stats_name: name.into(), stats_key: key.into() };
+    let request = || RemotingCommand::request_with(RequestCode::ViewBrokerStatsData, &header);
+    let responses =
+        ask_all(brokers.values(), |address| session.body_of::<BrokerStatsData>(address, request()));
     let mut all = Traffic::default();
-    for address in brokers.values() {
-        let request = RemotingCommand::request_with(RequestCode::ViewBrokerStatsData, &header);
-        if let Ok(stats) = session.body_of::<BrokerStatsData>(address, request).await {
-            all.tps += stats.stats_minute.tps;
-            all.day += day_total(&stats);
-        }
+    for stats in responses.await.into_iter().flatten() {
+        all.tps += stats.stats_minute.tps;
+        all.day += day_total(&stats);
     }
     all
 }

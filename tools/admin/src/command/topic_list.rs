@@ -6,6 +6,8 @@ use protocol::topic;
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::Lookups;
+use crate::session::reachable;
 use crate::text::front;
 use crate::topics;
 
@@ -27,10 +29,15 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let info = call.session.cluster_info().await?;
     let heading = format!("{:<20}  {:<48}  {:<48}\n", "#Cluster Name", "#Topic", "#Consumer Group");
     call.out.heading(&heading)?;
-    for name in topics.iter().filter(|name| !topic::is_retry(name) && !topic::is_dlq(name)) {
+    let session = call.session;
+    let names = topics.iter().filter(|name| !topic::is_retry(name) && !topic::is_dlq(name));
+    let mut lookups = Lookups::new(session, names, |name| async move {
         // A topic may be deleted while the command runs. Then it has neither cluster nor groups.
-        let route = call.session.route(name).await.unwrap_or_default();
-        let mut groups = topics::consumed_by(call.session, name).await.unwrap_or_default();
+        let route = session.route(name).await.unwrap_or_default();
+        let groups = topics::consumed_by(session, &reachable(&route), name).await.unwrap_or_default();
+        (route, groups)
+    });
+    while let Some((name, (route, mut groups))) = lookups.next().await {
         if groups.is_empty() {
             groups.push(String::new());
         }

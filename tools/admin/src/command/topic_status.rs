@@ -6,6 +6,7 @@ use protocol::body::TopicStatsTable;
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
+use crate::overlap::ask_all;
 use crate::text::{double, front, time_millis};
 use crate::topics;
 
@@ -26,8 +27,9 @@ pub(crate) const COMMAND: Command = Command {
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let topic = call.given.need("t");
     let mut all = TopicStatsTable::default();
-    for address in call.session.brokers_of(call.given.value("c").unwrap_or(topic)).await?.values() {
-        let one = topics::stats_at(call.session, address, topic).await?;
+    let brokers = call.session.brokers_of(call.given.value("c").unwrap_or(topic)).await?;
+    for one in ask_all(brokers.values(), |address| topics::stats_at(call.session, address, topic)).await {
+        let one = one?;
         all.offset_table.extend(one.offset_table);
         all.topic_put_tps += one.topic_put_tps;
     }

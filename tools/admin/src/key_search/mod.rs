@@ -7,7 +7,6 @@ mod id_time;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 use protocol::ResponseCode;
 
@@ -16,10 +15,8 @@ pub(crate) use self::cursor::{Cursor, Stored};
 pub(crate) use self::id_time::likely_times;
 use crate::error::AdminError;
 use crate::messages::{Found, SAME_KEY_MAX};
+use crate::overlap::ask_all;
 use crate::session::Session;
-
-/// Requests, or chains of requests, that are in flight at a time.
-const CONCURRENT_MAX: usize = 16;
 
 /// Runs cursors, and remembers the brokers that have failed, so that it waits for each only once.
 pub(crate) struct Search<'a> {
@@ -97,7 +94,7 @@ impl<'a> Search<'a> {
         let mut found = Vec::new();
         for mut cursors in [first, rest] {
             cursors.retain(|cursor| !self.failed.contains(&cursor.broker));
-            let outcomes = concurrently(&mut cursors, |cursor| cursor.step(session, files)).await;
+            let outcomes = ask_all(&mut cursors, |cursor| cursor.step(session, files)).await;
             for (cursor, outcome) in cursors.iter().zip(outcomes) {
                 match outcome {
                     Ok(mut here) => found.append(&mut here),
@@ -121,15 +118,6 @@ pub(crate) fn cursors(brokers: &BTreeMap<String, String>, topics: &[&str], key: 
         cursors.extend(topics.iter().map(|topic| Cursor::new(broker, address, topic, key).with_bodies()));
     }
     cursors
-}
-
-/// Calls `ask` for each item, some at a time. The results have the order of the items.
-pub(crate) async fn concurrently<T, F: Future>(
-    items: impl IntoIterator<Item = T>,
-    ask: impl Fn(T) -> F,
-) -> Vec<F::Output> {
-    let futures: Vec<F> = items.into_iter().map(ask).collect();
-    stream::iter(futures).buffered(CONCURRENT_MAX).collect().await
 }
 
 /// Sorts copies, oldest first, and removes those that were found twice.

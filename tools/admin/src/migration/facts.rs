@@ -5,22 +5,18 @@ use std::ops::Range;
 
 use daemon::Properties;
 use futures_util::future::join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use protocol::body::{
     Body, BrokerData, ClusterInfo, ConsumerConnection, KVTable, ProducerTableInfo, SubscriptionGroupWrapper,
     TopicConfigAndMappingSerializeWrapper,
 };
 use protocol::topic::REVIVE_PREFIX;
-use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use protocol::{RemotingCommand, RequestCode};
 
 use super::filters;
 use super::finding::{Finding, Level};
 use super::holdings::Holdings;
 use crate::session::{MASTER_ID, Session};
 use crate::{AdminError, groups, text, topics};
-
-/// How many groups a broker is asked about at a time.
-const GROUPS_AT_ONCE: usize = 8;
 
 /// What the processes of one broker name said.
 #[derive(Debug, Default)]
@@ -176,12 +172,7 @@ async fn tables(session: &Session, address: &str, cluster: &str, unanswered: &mu
         producers: noted(unanswered, "client", "the producers", producers).unwrap_or_default(),
         ..Tables::default()
     };
-    let consumers_of = async |group: &String| match groups::connection_at(session, address, group).await {
-        Err(error) if error.is(ResponseCode::ConsumerNotOnline) => Ok((group.clone(), None)),
-        answer => answer.map(|connection| (group.clone(), Some(connection))),
-    };
-    let asking = stream::iter(tables.groups.subscription_group_table.keys()).map(consumers_of);
-    let consumers = asking.buffer_unordered(GROUPS_AT_ONCE).try_collect().await;
+    let consumers = groups::connections_at(session, address, &tables.groups).await;
     tables.consumers = noted(unanswered, "client", "the consumers", consumers).unwrap_or_default();
     tables.of_filters = filters::of_members(session, address, &tables).await;
     let revive_topic = format!("{REVIVE_PREFIX}{cluster}");

@@ -27,6 +27,7 @@ use crate::call::{Call, Command};
 use crate::doctor::words::several;
 use crate::options::Opt;
 use crate::output::Output;
+use crate::overlap::Lookups;
 use crate::sentence;
 use crate::session::{MASTER_ID, Session, lost_in, lost_request};
 use crate::topics::{is_ordered, is_static};
@@ -195,10 +196,10 @@ impl Drain<'_> {
     /// The topics whose producers can send now, and could not without this broker name.
     async fn topics_cut_off<'h>(&self, own: &'h Holdings) -> anyhow::Result<Vec<&'h str>> {
         let mut names = Vec::new();
-        for (name, config) in
-            own.topics.iter().filter(|(name, _)| !topic::is_retry(name) && !topic::is_dlq(name))
-        {
-            let route = match self.session.route(name).await {
+        let topics = own.topics.iter().filter(|(name, _)| !topic::is_retry(name) && !topic::is_dlq(name));
+        let mut lookups = Lookups::new(self.session, topics, |(name, _)| self.session.route(name));
+        while let Some(((name, config), route)) = lookups.next().await {
+            let route = match route {
                 Err(error) if error.is(ResponseCode::TopicNotExist) => continue,
                 route => route?,
             };

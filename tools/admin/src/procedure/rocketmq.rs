@@ -7,9 +7,8 @@ use std::ops::Range;
 
 use anyhow::Context;
 use diagnostics::{Consumer, GroupLag, GroupsByTopic, Undelivered};
-use futures_util::{StreamExt, TryStreamExt, stream};
 use protocol::body::{BrokerData, ConsumerConnection, MessageModel};
-use protocol::{ResponseCode, tags, topic};
+use protocol::{tags, topic};
 
 use super::make::{Make, number, status};
 use super::neighbours::Holdings;
@@ -19,11 +18,10 @@ use super::{PERMISSION, go, slaves_of};
 use crate::doctor::words::several;
 use crate::error::AdminError;
 use crate::groups;
+use crate::overlap::Lookups;
 use crate::session::Session;
 use crate::topics::is_static;
 
-/// Requests in flight to the broker.
-const AT_ONCE: usize = 8;
 /// The group whose offset is that of the first half message that RocketMQ may still check. Source: RocketMQ
 /// `MixAll.CID_SYS_RMQ_TRANS`.
 const TRANSACTION_GROUP: &str = "CID_RMQ_SYS_TRANS";
@@ -113,10 +111,10 @@ impl<'a> Facts<'a> {
                 ids.extend(offsets.keys());
             }
         }
-        let asking = stream::iter(ids).map(|(name, ids)| async move {
-            queues::of(session, address, name, ids).await.map(|queues| (name.to_owned(), queues))
-        });
-        let queues = asking.buffer_unordered(AT_ONCE).try_collect().await?;
+        let lookups =
+            Lookups::new(session, &ids, |(name, ids)| queues::of(session, address, name, ids.clone()));
+        let found = lookups.all().await?.into_iter();
+        let queues = found.map(|((name, _), queues)| ((*name).to_owned(), queues)).collect();
         let consumers = consumers(session, &own).await?;
         Ok(Self { session, own, status, queues, consumers })
     }
@@ -265,13 +263,8 @@ pub(super) async fn consumers(
     session: &Session,
     own: &Holdings,
 ) -> Result<BTreeMap<String, ConsumerConnection>, AdminError> {
-    let members_of = async |group: &String| match groups::connection_at(session, &own.address, group).await {
-        Err(error) if error.is(ResponseCode::ConsumerNotOnline) => Ok(None),
-        response => response.map(|members| Some((group.clone(), members))),
-    };
-    let asking = stream::iter(own.groups.subscription_group_table.keys()).map(members_of);
-    let found: Vec<_> = asking.buffer_unordered(AT_ONCE).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
+    let found = groups::connections_at(session, &own.address, &own.groups).await?;
+    Ok(found.into_iter().filter_map(|(group, members)| Some((group, members?))).collect())
 }
 
 /// RocketMQ keeps one set of subscriptions for all members of a group.

@@ -11,8 +11,9 @@ use serde::de::DeserializeOwned;
 
 use super::origin::topic_of;
 use crate::error::AdminError;
-use crate::key_search::{Cursor, Search, Stored, concurrently, sort};
+use crate::key_search::{Cursor, Search, Stored, sort};
 use crate::messages::Found;
+use crate::overlap::ask_all;
 use crate::session::{Session, address_in};
 
 /// How long a story waits for a broker that does not hold the message.
@@ -40,7 +41,7 @@ impl<'a> Brokers<'a> {
     pub(super) async fn remove_silent(&mut self, home: &str, topic: &str) -> Vec<String> {
         let brokers = &*self;
         let others = brokers.addresses.iter().filter(|(name, _)| *name != home);
-        let silent = concurrently(others, |(name, address)| async move {
+        let silent = ask_all(others, |(name, address)| async move {
             let response = tokio::time::timeout(OTHER_BROKER_WITHIN, brokers.groups_at(address, topic)).await;
             (!matches!(response, Ok(Ok(_)))).then(|| name.clone())
         });
@@ -57,7 +58,7 @@ impl<'a> Brokers<'a> {
     /// The groups that subscribe to a topic or have offsets in it, on any broker.
     pub(super) async fn groups_of(&self, topic: &str) -> Result<BTreeSet<String>, AdminError> {
         let mut groups = BTreeSet::new();
-        for list in concurrently(self.addresses.values(), |address| self.groups_at(address, topic)).await {
+        for list in ask_all(self.addresses.values(), |address| self.groups_at(address, topic)).await {
             groups.extend(list?.group_list);
         }
         Ok(groups)

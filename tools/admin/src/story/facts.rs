@@ -15,8 +15,9 @@ use super::copies::Brokers;
 use super::origin::{Origin, destination, topic_of};
 use super::{Consumers, Record};
 use crate::error::AdminError;
-use crate::key_search::{concurrently, sort};
+use crate::key_search::sort;
 use crate::messages::Found;
+use crate::overlap::ask_all;
 use crate::{groups, lite, text};
 
 /// The most consumers of a broadcasting group that are asked for their offsets.
@@ -177,7 +178,7 @@ impl GroupFacts {
     ) -> Vec<(String, Option<i64>)> {
         let message = &subject.message;
         let members = self.connection.connection_set.iter().enumerate();
-        let offsets = concurrently(members, |(index, member)| async move {
+        let offsets = ask_all(members, |(index, member)| async move {
             let id = member.client_id.clone();
             if index >= BROADCAST_CLIENTS_MAX {
                 return (id, None);

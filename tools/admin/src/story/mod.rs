@@ -30,8 +30,9 @@ pub use self::origin::topic_of;
 pub(crate) use self::redelivery::Plan;
 pub use self::redelivery::{Redelivery, redeliver};
 use crate::error::AdminError;
-use crate::key_search::{Cursor, Stored, concurrently};
+use crate::key_search::{Cursor, Stored};
 use crate::messages::Found;
+use crate::overlap::ask_all;
 use crate::session::Session;
 
 /// What happened to one message.
@@ -234,9 +235,9 @@ async fn judge_all(
     subjects: BTreeMap<String, &Found>,
 ) -> (Vec<GroupStory>, Vec<Record>) {
     let subjects: Vec<(String, &Found)> = subjects.into_iter().collect();
-    let facts = concurrently(&subjects, |(group, subject)| GroupFacts::read(brokers, group, subject)).await;
+    let facts = ask_all(&subjects, |(group, subject)| GroupFacts::read(brokers, group, subject)).await;
     let scheduled = brokers.copies(protocol::topic::SCHEDULE, visible).await;
-    let judged = concurrently(subjects.iter().zip(facts), |((group, subject), facts)| {
+    let judged = ask_all(subjects.iter().zip(facts), |((group, subject), facts)| {
         let scheduled = &scheduled;
         async move {
             let unknown = |error: &AdminError| (verdict::unknown(group, error), Vec::new());

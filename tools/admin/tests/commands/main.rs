@@ -18,6 +18,7 @@ mod procedures;
 mod procedures_with_rocketmq;
 mod resources;
 mod restore;
+mod round_trips;
 mod rust_client;
 mod stand_in;
 mod story;
