@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::AdminError;
+use admin::overlap::ask_all;
 use daemon::Properties;
 use parking_lot::Mutex;
 use protocol::body::{
@@ -175,6 +176,25 @@ impl<T> Default for Last<T> {
 }
 
 impl<T: Weigh> Last<T> {
+    /// Calls [`Self::ask`] for several brokers at once, and leaves out those for which it fails.
+    pub async fn ask_each(
+        &self,
+        about: &str,
+        asked: Vec<(String, Option<impl Future<Output = Result<T, AdminError>>>)>,
+        late: &mut Late,
+    ) -> Vec<(String, Arc<T>)> {
+        let answers = ask_all(asked, |(broker, asked)| async move {
+            let mut late = Late::default();
+            (self.ask(&broker, about, asked, &mut late).await, broker, late)
+        });
+        let mut found = Vec::new();
+        for (answer, broker, gaps) in answers.await {
+            late.extend(&gaps);
+            found.extend(answer.map(|answer| (broker, answer)));
+        }
+        found
+    }
+
     /// The result of `asked`, or the broker's last answer if it does not answer. It fails when the broker refuses, or has not answered for long.
     /// `asked` is `None` for a broker whose address no name server lists.
     pub async fn ask(
@@ -282,6 +302,21 @@ mod tests {
         let nothing = None::<std::future::Ready<_>>;
         assert!(last.ask("b", "T", nothing, &mut late).await.is_err());
         assert_eq!(late.0["b"], Gap::Since(0));
+    }
+
+    #[tokio::test]
+    async fn a_page_asks_its_brokers_at_once_and_notes_the_missing_ones() {
+        let (last, mut late) = (Last::<TopicStatsTable>::default(), Late::default());
+        let both_asked = &tokio::sync::Barrier::new(2);
+        let asked = |queues| async move {
+            both_asked.wait().await;
+            Ok(stats(queues))
+        };
+        let [a, b, c] = ["a", "b", "c"].map(str::to_owned);
+        let brokers = vec![(a.clone(), Some(asked(1))), (b.clone(), None), (c.clone(), Some(asked(3)))];
+        let found = last.ask_each("T", brokers, &mut late).await;
+        assert_eq!(found, [(a, stats(1).into()), (c, stats(3).into())]);
+        assert_eq!(late, Late::missing([&b]));
     }
 
     #[tokio::test]

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use admin::session::Session;
 use auth::Credentials;
 use client::{Client, ClientTls, Message, MessageQueue, Producer, ProducerConfig, SendResult};
-use futures_util::{StreamExt, stream};
 use tokio::sync::OnceCell;
 
 use crate::answers::LastAnswers;
@@ -15,8 +14,6 @@ use crate::watch::{Watched, now_ms};
 
 /// The console's producer group.
 const PRODUCER_GROUP: &str = "CONSOLE_PRODUCER";
-/// Requests that one page makes at the same time.
-const ASKED_AT_ONCE: usize = 16;
 
 /// One console.
 #[derive(Debug)]
@@ -84,14 +81,4 @@ impl Console {
         }
         self.session.stop().await;
     }
-}
-
-/// Calls `ask` for each item of `about`, some at a time. The answers have the order of `about`.
-pub(crate) async fn ask_all<T, F: Future>(
-    about: impl IntoIterator<Item = T>,
-    ask: impl Fn(T) -> F,
-) -> Vec<F::Output> {
-    // Collected first: a lazy iterator would be part of the future, and bind it to one thread.
-    let asked: Vec<F> = about.into_iter().map(ask).collect();
-    stream::iter(asked).buffered(ASKED_AT_ONCE).collect().await
 }

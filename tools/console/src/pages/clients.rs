@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin::overlap::ask_all;
 use protocol::body::{ProducerInfo, ProducerTableInfo};
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
 use crate::answers::{Late, is_silence};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::members::{self, Members};

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use admin::AdminError;
+use admin::overlap::ask_all;
 use daemon::Properties;
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
 use crate::answers::Late;
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::defaults::defaults;
 

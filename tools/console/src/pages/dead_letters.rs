@@ -5,12 +5,13 @@ use std::sync::Arc;
 use admin::AdminError;
 use admin::dead_letters::{self, DeadLetters, Outcome, Resend};
 use admin::messages::Found;
+use admin::overlap::ask_all;
 use protocol::body::TopicStatsTable;
 use protocol::topic;
 use serde::{Deserialize, Serialize};
 
 use crate::answers::Late;
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::sorting::{Key, sort};

@@ -1,11 +1,12 @@
 //! The delayed messages that are not due yet, of all brokers, the earliest first.
 
 use admin::AdminError;
+use admin::overlap::ask_all;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use serde::{Deserialize, Serialize};
 
 use crate::answers::{Late, is_silence};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 

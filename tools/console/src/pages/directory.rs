@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use admin::AdminError;
+use admin::overlap::ask_all;
 use admin::session::{Session, read_body};
 use diagnostics::{LOST_BROKERS, LostBroker};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -18,7 +19,6 @@ use protocol::{RemotingCommand, RequestCode};
 use tokio::sync::Mutex;
 
 use crate::answers::{Late, PATIENCE, is_silence};
-use crate::console::ask_all;
 use crate::watch::now_ms;
 
 /// How old the list of masters may be: a failover should show soon.

@@ -89,21 +89,21 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Group, Console
         masters.keys().chain(known.at.keys()).map(|broker| (broker.clone(), masters.get(broker).cloned()));
     let brokers: BTreeMap<String, Option<String>> = brokers.collect();
     let (members, mut queues) = (members::of(console, name, &brokers, &mut late).await, Vec::new());
-    for (broker, address) in &brokers {
-        let asked = address.as_ref().map(|address| groups::stats_at(session, address, name, None));
-        // An error of one broker does not hide the answers of the others.
-        if let Ok(stats) = console.answers.groups.ask(broker, name, asked, &mut late).await {
-            queues.extend(stats.offset_table.iter().map(|(queue, offsets)| Queue {
-                topic: queue.topic.clone(),
-                broker: broker.clone(),
-                id: queue.queue_id,
-                end: offsets.broker_offset,
-                consumed: offsets.consumer_offset,
-                lag: offsets.lag().max(0),
-                consumed_to: offsets.last_timestamp,
-                member: members.assigned.get(queue).cloned(),
-            }));
-        }
+    let asked = Vec::from_iter(brokers.iter().map(|(broker, address)| {
+        (broker.clone(), address.as_ref().map(|address| groups::stats_at(session, address, name, None)))
+    }));
+    // An error of one broker does not hide the answers of the others.
+    for (broker, stats) in console.answers.groups.ask_each(name, asked, &mut late).await {
+        queues.extend(stats.offset_table.iter().map(|(queue, offsets)| Queue {
+            topic: queue.topic.clone(),
+            broker: broker.clone(),
+            id: queue.queue_id,
+            end: offsets.broker_offset,
+            consumed: offsets.consumer_offset,
+            lag: offsets.lag().max(0),
+            consumed_to: offsets.last_timestamp,
+            member: members.assigned.get(queue).cloned(),
+        }));
     }
     let (view, series) = console.watched.groups.get(name).unzip();
     let series = series.unwrap_or_default();

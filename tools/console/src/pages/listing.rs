@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use admin::overlap::ask_all;
 use admin::story::each_waiting;
 use admin::{AdminError, session};
 use protocol::header::QueryMessageRequestHeader;
@@ -17,7 +18,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::answers::{Late, is_silence};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::key_query;
 use crate::pages::message_view::{ContentFilter, Line};

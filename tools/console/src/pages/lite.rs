@@ -3,13 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin::overlap::ask_all;
 use admin::{AdminError, lite};
 use protocol::body::{GetLiteGroupInfoResponseBody, GetLiteTopicInfoResponseBody, TopicConfig};
 use protocol::{light, topic};
 use serde::Serialize;
 
 use crate::answers::{Late, PATIENCE, is_silence};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use admin::groups;
+use admin::overlap::ask_all;
 use diagnostics::filter_text;
 use protocol::body::{Connection, ConsumerRunningInfo, MessageQueue};
 use protocol::{topic, version};
 use serde::Serialize;
 
 use crate::answers::Late;
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 
 /// A member that takes longer to send its running info is shown without its queues and subscriptions.
 const MEMBER_MAX: Duration = Duration::from_secs(2);
@@ -80,11 +81,13 @@ pub(super) async fn of(
     late: &mut Late,
 ) -> Members {
     let (mut all, mut known) = (Members::default(), BTreeSet::new());
-    for (broker, address) in brokers {
-        let address = address.as_deref();
-        let asked = address.map(|address| groups::connection_at(&console.session, address, group));
-        // The broker refuses this request for a group without members.
-        let Ok(here) = console.answers.members.ask(broker, group, asked, late).await else { continue };
+    let asked = Vec::from_iter(brokers.iter().map(|(broker, address)| {
+        let asked = address.as_ref().map(|address| groups::connection_at(&console.session, address, group));
+        (broker.clone(), asked)
+    }));
+    // A broker refuses this request for a group without members.
+    for (broker, here) in console.answers.members.ask_each(group, asked, late).await {
+        let address = brokers[&broker].as_deref();
         here.message_model.iter().for_each(|model| model.name().clone_into(&mut all.model));
         let subscriptions = here.subscription_table.iter();
         all.subscriptions.extend(subscriptions.map(|(topic, data)| (topic.clone(), data.sub_string.clone())));

@@ -69,8 +69,8 @@ pub(crate) const FOR_OBSERVERS: [&str; 11] = [
     "producers",
 ];
 
-/// The requests whose answers have findings, or the poll of the brokers.
-const POLLED: [&str; 6] = ["overview", "broker", "topic", "groups", "group", "configuration"];
+/// The requests whose answers have findings, the poll of the brokers, or the polled members of groups.
+const POLLED: [&str; 7] = ["overview", "broker", "topic", "groups", "group", "consumers", "configuration"];
 
 /// Answers a page's request to read. The caller has checked that the role may make it.
 pub(crate) async fn show(

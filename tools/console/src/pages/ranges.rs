@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use admin::offsets::{self, PullStatus};
+use admin::overlap::ask_all;
 use admin::{AdminError, dead_letters, session};
 use parking_lot::Mutex;
 use protocol::body::{MessageQueue, TopicRouteData};
@@ -13,7 +14,7 @@ use protocol::{ResponseCode, perm};
 use serde::Deserialize;
 
 use crate::answers::{Late, is_silence};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::down_brokers;

@@ -1,13 +1,14 @@
 //! Resets the offsets of a group, and previews the effect.
 
 use admin::offsets;
+use admin::overlap::ask_all;
 use admin::reset::{AT_END, Position, Reset};
 use admin::{groups, session};
 use protocol::body::MessageQueue;
 use serde::{Deserialize, Serialize};
 
 use crate::answers::{Late, is_silence};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::down_brokers;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin::overlap::ask_all;
 use admin::story::{self, Redelivery};
 use admin::{message_json, session};
 use client::{Message, MessageQueue};
@@ -13,7 +14,7 @@ use protocol::{ResponseCode, perm, properties, topic};
 use serde::{Deserialize, Serialize};
 
 use crate::answers::{Late, PATIENCE};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::configuration::configuration_at;
 use crate::pages::{messages, ranges};

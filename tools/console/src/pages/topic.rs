@@ -117,17 +117,14 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Topic, Console
 async fn consumers(console: &Console, topic: &str, brokers: &[String], late: &mut Late) -> BTreeSet<String> {
     let masters = console.directory.masters(&console.session).await.unwrap_or_default();
     let header = QueryTopicConsumeByWhoRequestHeader { topic: topic.into() };
-    let mut groups = BTreeSet::new();
-    for broker in brokers {
-        let asked = masters.get(broker).map(|address| {
-            let request = RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header);
-            console.session.body_of::<GroupList>(address, request)
-        });
-        if let Ok(list) = console.answers.consumers.ask(broker, topic, asked, late).await {
-            groups.extend(list.group_list.iter().cloned());
-        }
-    }
-    groups
+    let request = || RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header);
+    let asked = Vec::from_iter(brokers.iter().map(|broker| {
+        let asked =
+            masters.get(broker).map(|address| console.session.body_of::<GroupList>(address, request()));
+        (broker.clone(), asked)
+    }));
+    let lists = console.answers.consumers.ask_each(topic, asked, late).await;
+    lists.iter().flat_map(|(_, list)| list.group_list.iter().cloned()).collect()
 }
 
 fn consumer(console: &Console, group: String, topic: &str) -> Consumer {

@@ -1,13 +1,14 @@
 //! The bytes of a topic's messages. No broker counts them, since all topics share one log, so the console reads the sizes in the consume
 //! queues: all of them for a small topic, and evenly spread samples for a large one.
 
+use admin::overlap::ask_all;
 use protocol::body::{MessageQueue, QueryConsumeQueueResponseBody};
 use protocol::header::QueryConsumeQueueRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
 use crate::answers::{Late, PATIENCE};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::topics::stats_of;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use admin::overlap::ask_all;
 use admin::topics;
 use protocol::body::{TopicConfig, TopicStatsTable};
 use protocol::topic::MESSAGE_TYPE;
@@ -10,7 +11,7 @@ use protocol::{perm, topic};
 use serde::Serialize;
 
 use crate::answers::Late;
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::directory::Known;
@@ -157,15 +158,14 @@ pub(super) async fn stats_of(
     topic: &str,
     brokers: &[String],
 ) -> (Vec<(String, Arc<TopicStatsTable>)>, Late) {
-    let (mut found, mut late) = (Vec::new(), Late::default());
     let masters = console.directory.masters(&console.session).await.unwrap_or_default();
-    for broker in brokers {
+    let asked = Vec::from_iter(brokers.iter().map(|broker| {
         let asked = masters.get(broker).map(|address| topics::stats_at(&console.session, address, topic));
-        // A broker without this topic refuses the request.
-        if let Ok(stats) = console.answers.topics.ask(broker, topic, asked, &mut late).await {
-            found.push((broker.clone(), stats));
-        }
-    }
+        (broker.clone(), asked)
+    }));
+    let mut late = Late::default();
+    // A broker without this topic refuses the request.
+    let found = console.answers.topics.ask_each(topic, asked, &mut late).await;
     (found, late)
 }
 

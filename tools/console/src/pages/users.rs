@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use admin::AdminError;
+use admin::overlap::ask_all;
 use admin::session::read_body;
 use auth::PolicyType;
 use diagnostics::Diagnostics;
@@ -13,7 +14,7 @@ use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
 use crate::answers::{Late, is_silence};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::configuration::configuration_at;

@@ -41,13 +41,14 @@ impl Attention {
         self.opened.load(Relaxed)
     }
 
+    /// Whether a page is open.
+    pub fn is_watched(&self) -> bool {
+        now_ms() - self.last_asked.load(Relaxed) < WATCHING_MS
+    }
+
     /// The pause of a poll that has this one while a page is open.
     pub fn period(&self, watched: Duration) -> Duration {
-        if now_ms() - self.last_asked.load(Relaxed) < WATCHING_MS {
-            watched
-        } else {
-            watched.max(IDLE_PERIOD)
-        }
+        if self.is_watched() { watched } else { watched.max(IDLE_PERIOD) }
     }
 
     /// Sleeps after a poll that began at `began`, for `period` or until a page opens.

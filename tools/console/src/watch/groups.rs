@@ -1,12 +1,14 @@
-//! The lag of every consumer group, polled one group after the other.
+//! The lag and the members of every consumer group.
 //!
 //! Always true: requests take at most a fifth of the time, so that ten thousand groups take longer to poll, but load the brokers no more
-//! than a hundred do.
+//! than a hundred do. The lag has a chart, so it is polled as often while no page is open.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use admin::groups::{self, is_system_group};
+use admin::overlap::ask_all;
 use parking_lot::{Mutex, RwLock};
 use protocol::ResponseCode;
 use protocol::body::ConsumeStats;
@@ -14,10 +16,14 @@ use protocol::topic;
 use serde::Serialize;
 
 use crate::answers::{AGE_MAX_MS, Late, is_silence};
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::watch::age::Pace;
 use crate::watch::rate::Rate;
+use crate::watch::sums::Sums;
 use crate::watch::{Point, Series, now_ms, pause_after};
+
+/// The least time between two counts of members while no page is open. A count asks every replica about every group.
+const IDLE_COUNT_PERIOD: Duration = Duration::from_secs(30);
 
 /// One consumer group at its last poll.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -60,6 +66,7 @@ pub(crate) struct TopicLag {
 pub(crate) struct Groups {
     table: RwLock<BTreeMap<String, (GroupView, Series)>>,
     pace: Pace,
+    has_old_members: AtomicBool,
 }
 
 impl Groups {
@@ -98,6 +105,11 @@ impl Groups {
             .collect()
     }
 
+    /// Whether the last poll has not counted the members. The first request of a page starts one that does.
+    pub fn has_old_members(&self) -> bool {
+        self.has_old_members.load(Relaxed)
+    }
+
     fn shown(&self, view: &GroupView) -> GroupView {
         if self.pace.is_current(view.at) { view.clone() } else { GroupView::unknown(&view.name, view.at) }
     }
@@ -118,32 +130,63 @@ impl Groups {
 
 /// Polls until it is dropped.
 pub(crate) async fn watch(console: &Console) {
-    // The last answer of each broker about each group, so that a late answer takes nothing away from the sum.
-    let parts = Mutex::new(BTreeMap::<String, Parts>::new());
+    let (mut poll, watched) = (Poll::default(), &console.watched);
     loop {
-        let start = Instant::now();
-        if let Ok(known) = console.directory.groups(&console.session).await {
-            let masters = console.directory.masters(&console.session).await.unwrap_or_default();
-            let asked =
-                known.all.iter().map(|group| (group.name.clone(), group.at.keys().cloned().collect()));
-            ask_all(asked, |(name, holders): (String, BTreeSet<String>)| {
-                let (masters, parts) = (&masters, &parts);
-                async move {
-                    let answers = look(console, &name, masters).await;
-                    let mut parts = parts.lock();
-                    let of_group = parts.entry(name.clone()).or_default();
-                    let view = view(&name, of_group, answers, &holders, now_ms());
-                    console.watched.groups.put(view.unwrap_or_else(|| GroupView::unknown(&name, now_ms())));
-                }
-            })
-            .await;
-            let names: BTreeSet<&String> = known.all.iter().map(|group| &group.name).collect();
-            console.watched.groups.table.write().retain(|name, _| names.contains(name));
-            parts.lock().retain(|name, _| names.contains(name));
+        let began = now_ms();
+        let pause = poll.run(console).await;
+        watched.polled.notify_waiters();
+        if watched.groups.has_old_members() {
+            watched.attention.pause(began, pause).await;
+        } else {
+            tokio::time::sleep(pause).await;
         }
+    }
+}
+
+/// What one poll leaves to the next.
+#[derive(Debug, Default)]
+struct Poll {
+    /// The last answer of each broker about each group, so that a late answer takes nothing away from the sum.
+    parts: Mutex<BTreeMap<String, Parts>>,
+    sums: Sums,
+    /// When the last poll began that counted the members.
+    counted: Option<Instant>,
+}
+
+impl Poll {
+    /// Polls all groups once, and returns the pause before the next poll.
+    async fn run(&mut self, console: &Console) -> Duration {
+        let (start, groups) = (Instant::now(), &console.watched.groups);
+        let counts_members = console.watched.attention.is_watched()
+            || self.counted.is_none_or(|counted| counted.elapsed() >= IDLE_COUNT_PERIOD);
+        self.ask(console, counts_members).await;
+        groups.has_old_members.store(!counts_members, Relaxed);
         let pause = pause_after(start);
-        console.watched.groups.pace.set(start.elapsed() + pause);
-        tokio::time::sleep(pause).await;
+        // These polls are the longer ones, so they set the pace.
+        if counts_members {
+            self.counted = Some(start);
+            groups.pace.set(start.elapsed() + pause);
+        }
+        pause
+    }
+
+    async fn ask(&mut self, console: &Console, counts_members: bool) {
+        let Ok(known) = console.directory.groups(&console.session).await else { return };
+        let masters = &console.directory.masters(&console.session).await.unwrap_or_default();
+        self.sums.refresh(&console.session, masters).await;
+        let Self { parts, sums, .. } = &*self;
+        let asked = known.all.iter().map(|group| (group.name.clone(), group.at.keys().cloned().collect()));
+        ask_all(asked, |(name, holders): (String, BTreeSet<String>)| async move {
+            let answers = look(console, &name, masters, sums, counts_members).await;
+            let mut parts = parts.lock();
+            let of_group = parts.entry(name.clone()).or_default();
+            let view = view(&name, of_group, answers, &holders, now_ms());
+            console.watched.groups.put(view.unwrap_or_else(|| GroupView::unknown(&name, now_ms())));
+        })
+        .await;
+        let names: BTreeSet<&String> = known.all.iter().map(|group| &group.name).collect();
+        console.watched.groups.table.write().retain(|name, _| names.contains(name));
+        parts.lock().retain(|name, _| names.contains(name));
     }
 }
 
@@ -173,23 +216,36 @@ async fn look(
     console: &Console,
     group: &str,
     masters: &BTreeMap<String, String>,
+    sums: &Sums,
+    counts_members: bool,
 ) -> BTreeMap<String, Option<Part>> {
     let mut answers = BTreeMap::new();
     for (broker, address) in masters {
-        let stats = match groups::stats_at(&console.session, address, group, None).await {
-            Ok(stats) => Some(stats),
-            Err(error) if is_silence(&error) => None,
-            // A broker without this group answers with an error.
-            Err(_) => Some(ConsumeStats::default()),
+        let members = if counts_members { members_at(console, address, group).await } else { None };
+        let answer = match sums.get(address, group) {
+            Some((at, stats)) => Some(part(stats, members, at)),
+            None => stats_at(console, address, group).await.map(|stats| part(&stats, members, now_ms())),
         };
-        let members = match groups::connection_at(&console.session, address, group).await {
-            Ok(connection) => Some(connection.connection_set.len()),
-            Err(error) if error.is(ResponseCode::ConsumerNotOnline) => Some(0),
-            Err(_) => None,
-        };
-        answers.insert(broker.clone(), stats.map(|stats| part(&stats, members, now_ms())));
+        answers.insert(broker.clone(), answer);
     }
     answers
+}
+
+async fn stats_at(console: &Console, address: &str, group: &str) -> Option<ConsumeStats> {
+    match groups::stats_at(&console.session, address, group, None).await {
+        Ok(stats) => Some(stats),
+        Err(error) if is_silence(&error) => None,
+        // A broker without this group answers with an error.
+        Err(_) => Some(ConsumeStats::default()),
+    }
+}
+
+async fn members_at(console: &Console, address: &str, group: &str) -> Option<usize> {
+    match groups::connection_at(&console.session, address, group).await {
+        Ok(connection) => Some(connection.connection_set.len()),
+        Err(error) if error.is(ResponseCode::ConsumerNotOnline) => Some(0),
+        Err(_) => None,
+    }
 }
 
 fn part(stats: &ConsumeStats, members: Option<usize>, at: i64) -> Part {
@@ -258,9 +314,79 @@ fn view(
 
 #[cfg(test)]
 mod tests {
-    use protocol::body::{MessageQueue, OffsetWrapper};
+    use std::sync::{Arc, OnceLock};
+
+    use protocol::body::{Body, ConsumeStatsList, MessageQueue, OffsetWrapper};
+    use protocol::{RemotingCommand, RequestCode};
+    use serde_json::json;
 
     use super::*;
+    use crate::test_server::server;
+    use crate::watch::sums::QUEUE_SUMS;
+
+    /// The response of a server that is name server and broker. Its groups `g` and `h` have a lag of 7, and no member.
+    fn respond(code: RequestCode, address: &str) -> RemotingCommand {
+        let offsets = OffsetWrapper { broker_offset: 7, ..OffsetWrapper::default() };
+        let offset_table = [(MessageQueue::new("T", "b", 0), offsets)].into();
+        let stats = ConsumeStats { offset_table, consume_tps: 0.0 };
+        let body = match code {
+            RequestCode::GetBrokerClusterInfo => {
+                let broker = json!({"brokerName": "b", "brokerAddrs": {"0": address}});
+                json!({"brokerAddrTable": {"b": broker}}).to_string().into()
+            }
+            RequestCode::GetAllSubscriptionGroupConfig => {
+                json!({"subscriptionGroupTable": {"g": {}, "h": {}}}).to_string().into()
+            }
+            RequestCode::GetBrokerConsumeStats => {
+                let groups = ["g", "h"].map(|group| [(group.to_owned(), vec![stats.clone()])].into());
+                ConsumeStatsList { consume_stats_list: groups.into(), ..ConsumeStatsList::default() }.encode()
+            }
+            RequestCode::GetConsumeStats => stats.encode(),
+            _ => return RemotingCommand::response(ResponseCode::ConsumerNotOnline),
+        };
+        RemotingCommand::response(ResponseCode::Success).with_body(body)
+    }
+
+    /// The numbers of requests for all offsets, for those of one group, and for members: in two idle polls, and one for a page.
+    async fn requests_of_three_polls(has_sums: bool) -> Vec<[usize; 3]> {
+        let (address, codes) = (Arc::new(OnceLock::<String>::new()), Arc::new(Mutex::new(Vec::new())));
+        let (own, noted) = (Arc::clone(&address), Arc::clone(&codes));
+        let server = server(move |request| {
+            let code = request.request_code()?;
+            noted.lock().push(code);
+            let response = respond(code, own.get()?);
+            Some(if has_sums { response.with_ext(QUEUE_SUMS, "true") } else { response })
+        });
+        let console = Console::start(address.get_or_init(|| server.local_addr().to_string()), None, None);
+        let (mut poll, mut counts) = (Poll::default(), Vec::new());
+        for round in 0..3 {
+            if round == 2 {
+                console.watched.note_asked(now_ms());
+            }
+            poll.run(&console).await;
+            let view = console.watched.groups.view("h").unwrap();
+            assert_eq!((view.lag, view.members), (7, Some(0)));
+            assert_eq!(console.watched.groups.has_old_members(), round == 1);
+            let codes = std::mem::take(&mut *codes.lock());
+            let counted = [
+                RequestCode::GetBrokerConsumeStats,
+                RequestCode::GetConsumeStats,
+                RequestCode::GetConsumerConnectionList,
+            ];
+            counts.push(counted.map(|counted| codes.iter().filter(|code| **code == counted).count()));
+        }
+        counts
+    }
+
+    #[tokio::test]
+    async fn an_idle_poll_makes_one_request_for_all_groups() {
+        assert_eq!(requests_of_three_polls(true).await, [[1, 0, 2], [1, 0, 0], [1, 0, 2]]);
+    }
+
+    #[tokio::test]
+    async fn a_broker_without_sums_is_asked_for_them_once_and_then_for_each_group() {
+        assert_eq!(requests_of_three_polls(false).await, [[1, 2, 2], [0, 2, 0], [0, 2, 2]]);
+    }
 
     #[test]
     fn lag_is_what_waits_in_all_queues_and_dead_letters_do_not_wait() {

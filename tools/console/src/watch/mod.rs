@@ -1,7 +1,7 @@
 //! Polls the cluster, and keeps the statistics over time, so that pages can show their course.
 //!
-//! `brokers` asks every broker, `groups` and `topics` ask about each of these in turn; `series` and `rate` keep values over time;
-//! `checkup` runs the doctor's rules; `age` says when a poll is due, and when its results are too old.
+//! `brokers` asks every broker, `groups` and `topics` ask about each of these in turn, and `sums` about all groups at once; `series` and
+//! `rate` keep values over time; `checkup` runs the doctor's rules; `age` says when a poll is due, and when its results are too old.
 //! Always true: a poll that takes long is followed by a longer pause, and polls become rare while no page is open. Pages get no
 //! result that is too old.
 
@@ -11,6 +11,7 @@ mod checkup;
 mod groups;
 mod rate;
 mod series;
+mod sums;
 mod topics;
 
 use std::sync::Arc;
@@ -64,7 +65,7 @@ pub(crate) struct Watched {
     pub last_checkup: RwLock<Option<Arc<checkup::Checkup>>>,
     checkup_pace: age::Pace,
     attention: age::Attention,
-    /// Signals new results of `brokers` and `checkup`.
+    /// Signals new results of `brokers`, `checkup` and `groups`.
     polled: Notify,
 }
 
@@ -83,9 +84,10 @@ impl Watched {
         let wait = async {
             loop {
                 let polled = self.polled.notified();
-                // A checkup can take long, so only the first requests wait for it.
+                // A checkup and a count of members can take long, so only the first requests wait for them.
                 let is_checked = self.checkup.read().as_deref().is_some_and(is_current);
-                if self.has_current_cluster() && (is_checked || now_ms() - opened > CATCH_UP_MS) {
+                let is_complete = is_checked && !self.groups.has_old_members();
+                if self.has_current_cluster() && (is_complete || now_ms() - opened > CATCH_UP_MS) {
                     return;
                 }
                 polled.await;

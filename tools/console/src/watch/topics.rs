@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use admin::overlap::ask_all;
 use admin::topics::stats_at;
 use parking_lot::{Mutex, RwLock};
 use protocol::body::TopicStatsTable;
 use serde::Serialize;
 
 use crate::answers::is_silence;
-use crate::console::{Console, ask_all};
+use crate::console::Console;
 use crate::watch::age::Pace;
 use crate::watch::rate::Rate;
 use crate::watch::{Point, Series, now_ms, pause_after};
