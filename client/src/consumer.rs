@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::{StreamExt, stream};
 use parking_lot::{Mutex, RwLock};
 use protocol::body::{
     ConsumeType, ConsumerData, ConsumerRunningInfo, MessageModel, MessageQueue, SubscriptionData,
@@ -44,6 +45,9 @@ const INNER_PRODUCER_GROUP: &str = "CLIENT_INNER_PRODUCER";
 
 /// How long `stop` waits for listeners to finish.
 const FINISH_MAX: Duration = Duration::from_secs(10);
+
+/// For how many queues a consumer has requests in flight when it commits or rebalances. They share round trips and syncs.
+const QUEUES_AT_ONCE: usize = 64;
 
 /// How messages reach the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -358,16 +362,16 @@ impl Consumer {
             let saved = tokio::task::spawn_blocking(move || consumer.save()).await;
             return saved.unwrap_or(Err(ClientError::Stopped));
         }
-        let mut failed = BTreeMap::new();
-        for (queue, offset) in unsent {
-            if !failed.contains_key(&queue.broker_name)
-                && let Err(error) = self.send_offset(&queue, offset, surely).await
-            {
-                // The next requests to that broker would only time out as well.
-                failed.insert(queue.broker_name, error);
+        let failed = &Mutex::new(BTreeMap::new());
+        let send = |(queue, offset): (MessageQueue, u64)| async move {
+            // Further requests to a broker that has failed would only time out as well.
+            let has_failed = failed.lock().contains_key(&queue.broker_name);
+            if !has_failed && let Err(error) = self.send_offset(&queue, offset, surely).await {
+                failed.lock().entry(queue.broker_name).or_insert(error);
             }
-        }
-        failed.into_values().next().map_or(Ok(()), Err)
+        };
+        stream::iter(unsent).for_each_concurrent(QUEUES_AT_ONCE, send).await;
+        failed.lock().pop_first().map_or(Ok(()), |(_, error)| Err(error))
     }
 
     /// Like [`Self::try_persist`], but logs a failure. The next call sends those offsets again.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use protocol::body::{
     Body, ConsumeFromWhere, GetConsumerListByGroupResponseBody, LockBatchRequestBody, LockBatchResponseBody,
     MessageModel, MessageQueue, UnlockBatchRequestBody,
@@ -15,7 +16,7 @@ use protocol::{RemotingCommand, RequestCode, topic};
 use super::assigned::Assigned;
 use super::failures::Work;
 use super::pull::pull_on;
-use super::{Consumer, Kind};
+use super::{Consumer, Kind, QUEUES_AT_ONCE};
 use crate::allocation::{allocate_averagely, difference};
 use crate::error::ClientError;
 use crate::queue_offsets::{self, Which};
@@ -106,13 +107,13 @@ async fn rebalance_topic(consumer: &Arc<Consumer>, topic: &str) -> Result<bool, 
         }
     };
     let change = difference(topic, &consumer.held.lock(), &wanted);
-    for queue in &change.lost {
-        give_up(consumer, queue).await;
-    }
+    let give_up = |queue| async move { give_up(consumer, &queue).await };
+    stream::iter(change.lost).for_each_concurrent(QUEUES_AT_ONCE, give_up).await;
+    let take = |queue| async move { take(consumer, &queue, None).await };
+    let mut outcomes = stream::iter(change.gained).map(take).buffered(QUEUES_AT_ONCE);
     let mut all_taken = Ok(true);
-    for queue in change.gained {
-        // One failure does not keep the other queues from being taken.
-        let taken = take(consumer, &queue, None).await;
+    // One failure does not keep the other queues from being taken.
+    while let Some(taken) = outcomes.next().await {
         all_taken = all_taken.and_then(|before| Ok(taken? && before));
     }
     all_taken

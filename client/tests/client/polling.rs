@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use client::{ClientError, ConsumerConfig, Message, PopConfig, PopConsumer, Producer, PullConsumer};
+use client::{
+    Client, ClientConfig, ClientError, ConsumerConfig, Message, PopConfig, PopConsumer, Producer,
+    PullConsumer,
+};
 use protocol::header::PullMessageRequestHeader;
 use protocol::message::MessageFields;
 use protocol::{RequestCode, ResponseCode, sys_flag};
 
-use crate::support::{Cluster, TIMEOUT, patient, quick, text, until};
+use crate::support::{Broker, Cluster, NEVER, TIMEOUT, patient, quick, text, until};
 
 #[tokio::test]
 async fn a_condition_reaches_the_broker_as_sql92_also_a_new_leader() {
@@ -63,6 +66,45 @@ async fn a_refused_commit_is_reported_and_the_next_one_stores_the_offset() {
     broker.refuse_all.lock().clear();
     consumer.try_commit().await.unwrap();
     assert_eq!(broker.offset("G", "T", 0), Some(1));
+}
+
+/// A consumer of T that waits for each response without end, and commits only when it is called to.
+async fn waiting_consumer(cluster: &Cluster) -> PullConsumer {
+    let client = ClientConfig { call_timeout: NEVER, ..ClientConfig::new(&cluster.name_server()) };
+    let config = ConsumerConfig { persist: NEVER, ..quick("G").subscribe("T", "*") };
+    PullConsumer::start(&Client::start(client).unwrap(), config).await.unwrap()
+}
+
+fn count(broker: &Broker, code: RequestCode) -> usize {
+    broker.seen.lock().iter().filter(|request| request.request_code() == Some(code)).count()
+}
+
+#[tokio::test]
+async fn a_consumer_asks_for_the_offsets_of_its_new_queues_at_once() {
+    let cluster = Cluster::start(1, &[("T", 8)]);
+    let (broker, code) = (&cluster.brokers[0], RequestCode::QueryConsumerOffset);
+    *broker.ignored.lock() = Some(code);
+    let _consumer = waiting_consumer(&cluster).await;
+    until("it has asked for all offsets", || count(broker, code) == 8).await;
+}
+
+#[tokio::test]
+async fn a_commit_sends_the_offsets_of_all_queues_at_once_and_waits_for_the_responses() {
+    let cluster = Cluster::start(1, &[("T", 8)]);
+    let (broker, code) = (&cluster.brokers[0], RequestCode::UpdateConsumerOffset);
+    for queue_id in 0..8 {
+        broker.append(&MessageFields::new("T", queue_id, b"m", broker.address(), broker.address()));
+    }
+    let consumer = waiting_consumer(&cluster).await;
+    for _ in 0..8 {
+        assert_eq!(consumer.poll(TIMEOUT).await.len(), 1);
+    }
+    *broker.ignored.lock() = Some(code);
+    tokio::select! {
+        biased;
+        outcome = consumer.try_commit() => panic!("the commit ended without a response: {outcome:?}"),
+        () = until("it has sent all offsets", || count(broker, code) == 8) => {}
+    }
 }
 
 #[tokio::test]

@@ -90,6 +90,8 @@ pub struct Broker {
     pub mark: Mutex<Option<&'static str>>,
     /// Whether new requests are left unanswered.
     pub frozen: AtomicBool,
+    /// Requests with this code are left unanswered.
+    pub ignored: Mutex<Option<RequestCode>>,
     /// Whether queries by key, which find the first message of T, are partial.
     pub is_bucket_down: AtomicBool,
 }
@@ -125,6 +127,7 @@ impl Broker {
             forbidden_group: Mutex::default(),
             mark: Mutex::default(),
             frozen: AtomicBool::new(false),
+            ignored: Mutex::default(),
             is_bucket_down: AtomicBool::new(false),
         }
     }
@@ -442,7 +445,7 @@ impl Broker {
     fn answer(&self, connection: &Arc<Connection>, request: &RemotingCommand) -> Option<RemotingCommand> {
         let code = request.request_code().unwrap();
         self.seen.lock().push(request.clone());
-        if self.frozen.load(Ordering::SeqCst) {
+        if self.frozen.load(Ordering::SeqCst) || *self.ignored.lock() == Some(code) {
             return None;
         }
         if let Some(refusal) = self.refuse_all.lock().get(&request.code) {
