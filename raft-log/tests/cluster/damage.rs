@@ -114,7 +114,7 @@ async fn a_replica_starts_although_its_oldest_entries_are_damaged() {
     assert!(!damaged.is_empty());
     group.replica(victim).kill();
     damaged.iter().for_each(|position| group.replicas[&victim].damage(*position));
-    group.replica(victim).start().await;
+    tokio::time::timeout(TIMEOUT, group.replica(victim).start()).await.expect("the start ends");
     group.write_many(600, 20, 500).await;
     group.converge().await;
 }
