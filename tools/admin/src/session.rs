@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use auth::Credentials;
 use daemon::Properties;
@@ -24,6 +24,7 @@ use raft_rules::{GroupView, ReplacedGroup};
 use remoting::{ClientConfig, NoRequests, RemotingClient};
 
 use crate::error::AdminError;
+use crate::overlap::Overloads;
 
 /// The id of a master. Source: RocketMQ `MixAll.MASTER_ID`.
 pub const MASTER_ID: i64 = 0;
@@ -46,7 +47,7 @@ pub struct Session {
     pub(crate) credentials_file: Option<PathBuf>,
     has_asked: AtomicBool,
     has_response: AtomicBool,
-    overloads: AtomicU64,
+    pub(crate) overloads: Overloads,
     /// The first request that a server has denied, until that is reported. Commands skip what fails, and must not hide this.
     denial: Mutex<Option<AdminError>>,
     /// The zone in which times are shown and read.
@@ -76,7 +77,7 @@ impl Session {
             credentials_file: None,
             has_asked: AtomicBool::new(false),
             has_response: AtomicBool::new(false),
-            overloads: AtomicU64::new(0),
+            overloads: Overloads::default(),
             denial: Mutex::default(),
             zone: runtime::time_zone(),
         }
@@ -105,11 +106,6 @@ impl Session {
     /// Whether servers were asked, and none is known to have responded. Wrong settings are the likely cause then.
     pub(crate) fn is_unanswered(&self) -> bool {
         self.has_asked.load(Relaxed) && !self.has_response.load(Relaxed)
-    }
-
-    /// How many requests a server has refused as busy, or left without a response.
-    pub(crate) fn overloads(&self) -> u64 {
-        self.overloads.load(Relaxed)
     }
 
     /// All name servers.
@@ -149,12 +145,9 @@ impl Session {
         command: RemotingCommand,
     ) -> Result<RemotingCommand, AdminError> {
         self.has_asked.store(true, Relaxed);
+        let began = Instant::now();
         let response = self.client.call_after_lookup(address, command, ANSWER_TIMEOUT).await;
-        let is_overload = match &response {
-            Ok(response) => ResponseCode::SystemBusy == response.code,
-            Err(error) => !error.is_unsent(),
-        };
-        self.overloads.fetch_add(is_overload.into(), Relaxed);
+        self.overloads.note(address, began, &response);
         let response = response?;
         self.has_response.store(true, Relaxed);
         if auth::is_refusal(&response) {

@@ -8,7 +8,6 @@ use protocol::{RemotingCommand, RequestCode};
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
-use crate::overlap::ask_all;
 
 pub(crate) const COMMAND: Command = Command {
     name: "brokerStatus",
@@ -22,13 +21,11 @@ pub(crate) const COMMAND: Command = Command {
 
 async fn run(call: Call<'_>) -> anyhow::Result<()> {
     let name_each = !call.given.has("b");
-    let addresses = call.brokers().await?;
-    let request = || RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-    let responses = ask_all(&addresses, |address| call.session.body_of(address, request())).await;
-    for (address, response) in addresses.iter().zip(responses) {
-        let figures: KVTable = response?;
+    for address in call.brokers().await? {
+        let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
+        let figures: KVTable = call.session.body_of(&address, request).await?;
         let text = lines(name_each.then_some(address.as_str()), &figures.table);
-        call.out.show(&text, Shown::body(&figures.table).text("brokerAddr", address))?;
+        call.out.show(&text, Shown::body(&figures.table).text("brokerAddr", &address))?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::call::{Call, Command};
 use crate::error::AdminError;
 use crate::options::Opt;
 use crate::output::Shown;
-use crate::overlap::{Lookups, ask_all};
+use crate::overlap::Lookups;
 use crate::session::Session;
 use crate::text::{fixed, front, time_seconds};
 use crate::{groups, lite, topics, version};
@@ -63,12 +63,9 @@ async fn clients(
     let mut found = BTreeMap::new();
     for address in brokers.values() {
         let Ok(connection) = groups::connection_at(call.session, address, group).await else { continue };
-        let members = &connection.connection_set;
-        let infos = ask_all(members, |member| {
-            groups::running_info(call.session, address, group, &member.client_id, false)
-        });
-        for (member, info) in members.iter().zip(infos.await) {
-            let Ok(info) = info else { continue };
+        for member in connection.connection_set {
+            let asked = groups::running_info(call.session, address, group, &member.client_id, false).await;
+            let Ok(info) = asked else { continue };
             let ip = member.client_id.split('@').next().unwrap_or_default().to_owned();
             found.extend(info.mq_table.into_keys().map(|queue| (queue, ip.clone())));
         }

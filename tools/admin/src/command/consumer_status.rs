@@ -8,7 +8,6 @@ use protocol::body::ConsumerRunningInfo;
 use crate::call::{Call, Command};
 use crate::options::Opt;
 use crate::output::Shown;
-use crate::overlap::Lookups;
 use crate::running_info::{is_same_subscription, stuck_queues, text};
 use crate::text::now_millis;
 use crate::{groups, version};
@@ -48,11 +47,9 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         format!("{:<10} {:<40} {:<20} #ConsumerRunningInfoFile\n", "#Index", "#ClientId", "#Version");
     call.out.heading(&heading)?;
     let (now, mut members) = (now_millis(), Vec::new());
-    let mut lookups = Lookups::new(session, (1..).zip(&connection.connection_set), |(_, member)| {
-        groups::running_info(session, &address, group, &member.client_id, with_stacks)
-    });
-    while let Some(((at, member), info)) = lookups.next().await {
-        let (client, version, info) = (member.client_id.clone(), version::name(member.version), info?);
+    for (at, member) in (1..).zip(connection.connection_set) {
+        let (client, version) = (member.client_id, version::name(member.version));
+        let info = groups::running_info(session, &address, group, &client, with_stacks).await?;
         let file = write_file(now, &client, &text(&info, &session.zone))?;
         let shown = Shown::body(&info).text("clientId", &client).text("version", &version);
         call.out.show(&format!("{at:<10} {client:<40} {version:<20} {file}\n"), shown)?;
