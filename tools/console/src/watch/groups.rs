@@ -222,7 +222,7 @@ async fn look(
     let mut answers = BTreeMap::new();
     for (broker, address) in masters {
         let members = if counts_members { members_at(console, address, group).await } else { None };
-        let answer = match sums.get(address, group) {
+        let answer = match sums.get(address, group, now_ms()) {
             Some((at, stats)) => Some(part(stats, members, at)),
             None => stats_at(console, address, group).await.map(|stats| part(&stats, members, now_ms())),
         };

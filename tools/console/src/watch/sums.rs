@@ -19,6 +19,9 @@ pub(super) const QUEUE_SUMS: &str = "queueSums";
 /// The time for which a broker that has sent no sums is not asked for them.
 const SPARED: Duration = Duration::from_secs(600);
 
+/// The age up to which sums count. A poll lasts much longer while another broker hangs.
+const AGE_MAX_MS: i64 = 5_000;
+
 /// The last sums of each master.
 #[derive(Debug, Default)]
 pub(super) struct Sums {
@@ -46,9 +49,9 @@ impl Sums {
         }
     }
 
-    /// The sums of a group at one broker, with their time.
-    pub fn get(&self, address: &str, group: &str) -> Option<(i64, &ConsumeStats)> {
-        let (at, groups) = self.tables.get(address)?;
+    /// The sums of a group at one broker, with their time, unless they are too old at `now`.
+    pub fn get(&self, address: &str, group: &str, now: i64) -> Option<(i64, &ConsumeStats)> {
+        let (at, groups) = self.tables.get(address).filter(|(at, _)| now - at <= AGE_MAX_MS)?;
         Some((*at, groups.get(group)?))
     }
 }
@@ -68,4 +71,17 @@ async fn sums_at(session: &Session, address: &str) -> Option<BTreeMap<String, Co
         (group, ConsumeStats { offset_table, ..ConsumeStats::default() })
     });
     Some(groups.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_poll_asks_for_each_group_again() {
+        let groups = [("g".to_owned(), ConsumeStats::default())].into();
+        let sums = Sums { tables: [("a".to_owned(), (100, groups))].into(), ..Sums::default() };
+        assert!(sums.get("a", "g", 100 + AGE_MAX_MS).is_some());
+        assert!(sums.get("a", "g", 101 + AGE_MAX_MS).is_none());
+    }
 }
