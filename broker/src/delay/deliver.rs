@@ -6,7 +6,7 @@ use protocol::{properties as names, topic};
 use runtime::Wake;
 use store::Admission;
 
-use crate::delivery::{Flight, deliver};
+use crate::delivery::{AfterFailure, Flight, deliver};
 use crate::error::BrokerError;
 use crate::log::{LogError, OnAppended};
 use crate::message::{MessageWriter, destination_of, timer_out_ms};
@@ -52,7 +52,7 @@ impl Batch {
         let place = |number: usize| messages[number].message.physical_offset;
         let mut numbers: Vec<usize> = (0..messages.len()).collect();
         numbers.retain(|number| !writer.purges.covers(messages[*number].message.bytes));
-        let flight = Flight::begin(numbers.into_iter(), wake, place, |number, done| {
+        let flight = Flight::begin(numbers.into_iter(), AfterFailure::Stop, wake, place, |number, done| {
             let Delayed { message, for_timers } = &messages[number];
             match for_timers {
                 Some(due_ms) => to_timers(writer, message, *due_ms, done),

@@ -34,9 +34,12 @@ const TICK: Duration = Duration::from_millis(100);
 const TIMERS_TICK: Duration = Duration::from_millis(10);
 /// How often the service checks whether a leadership transfer waits for its progress.
 const TRANSFER_TICK: Duration = Duration::from_millis(20);
-/// The most messages of one batch, and their bytes. Each batch waits for a sync.
+/// The most messages of one batch. Each batch waits for a sync.
 const BATCH: usize = 256;
-const BATCH_BYTES: usize = 1 << 20;
+/// Busy levels share that number, because producers wait behind all their batches. Each level may have so many.
+const BATCH_MIN: usize = 32;
+/// The most bytes of one batch.
+const BATCH_BYTES: usize = 256 << 10;
 /// The pause of a level after a failed delivery.
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
 /// How far the clocks of two brokers may differ, or a clock may have been set back, without any message being delivered early.
@@ -134,10 +137,12 @@ impl Work for Levels {
         }
         let now_ms = self.parts.writer.runtime.unix_ms();
         let mut levels = std::mem::take(&mut self.levels);
-        for level in &mut levels {
-            self.end_batch(level, now);
+        for number in 0..levels.len() {
+            self.end_batch(&mut levels[number], now);
+            let busy = levels.iter().filter(|level| level.batch.is_some()).count();
+            let level = &mut levels[number];
             if level.batch.is_none() && level.look_at <= now && !is_stopping {
-                level.look_at = now + self.serve(level, now, now_ms);
+                level.look_at = now + self.serve(level, BATCH_MIN.max(BATCH / (busy + 1)), now, now_ms);
             }
         }
         self.levels = levels;
@@ -226,10 +231,10 @@ impl Levels {
         self.guards.clear();
     }
 
-    /// Begins to deliver the due messages of one level; returns the time until the next check.
-    fn serve(&mut self, level: &mut Level, now: Instant, now_ms: i64) -> Duration {
+    /// Begins to deliver up to `batch` due messages of one level; returns the time until the next check.
+    fn serve(&mut self, level: &mut Level, batch: usize, now: Instant, now_ms: i64) -> Duration {
         (level.rests_until, level.is_behind_timers) = (None, false);
-        match self.deliver(level, now, now_ms) {
+        match self.deliver(level, batch, now, now_ms) {
             Ok(pause) => pause,
             Err(error) => {
                 tracing::warn!(level = level.level, %error, "failed to read delayed messages; will retry");
@@ -238,7 +243,13 @@ impl Levels {
         }
     }
 
-    fn deliver(&mut self, level: &mut Level, now: Instant, now_ms: i64) -> Result<Duration, BrokerError> {
+    fn deliver(
+        &mut self,
+        level: &mut Level,
+        batch: usize,
+        now: Instant,
+        now_ms: i64,
+    ) -> Result<Duration, BrokerError> {
         let store = Arc::clone(&self.parts.writer.store);
         let queue = DelayLevels::queue(level.level);
         let (min, max) = (store.min_offset(topic::SCHEDULE, queue), store.max_offset(topic::SCHEDULE, queue));
@@ -268,7 +279,7 @@ impl Levels {
         let to_timers =
             is_move && self.read(level.level, from, 1, now_ms, due_until_ms)?.0.status != GetStatus::Found;
         let until_ms = if to_timers { i64::MAX } else { due_until_ms };
-        for count_max in [BATCH, 1] {
+        for count_max in [batch, 1] {
             let (read, next_due) = self.read(level.level, from, count_max, now_ms, until_ms)?;
             if read.status != GetStatus::Found {
                 // Entries without a message, or messages that retention deleted, are skipped.

@@ -30,11 +30,20 @@ pub(crate) struct Landed {
     pub(crate) end: u64,
 }
 
+/// Whether the messages behind one that was refused are still appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AfterFailure {
+    Continue,
+    /// They count as failed too, so that none overtakes the refused one.
+    Stop,
+}
+
 impl Flight {
     /// Calls `append` for each of these messages, and `wake` when the outcome is known. A message that can never be
     /// stored is left out: everything after it would wait for it forever. `physical_offset` says in the broker's log which one it is.
     pub(crate) fn begin(
         numbers: impl ExactSizeIterator<Item = usize>,
+        after_failure: AfterFailure,
         wake: &Wake,
         physical_offset: impl Fn(usize) -> u64,
         append: impl Fn(usize, OnAppended) -> Result<(), BrokerError>,
@@ -42,6 +51,11 @@ impl Flight {
         let state = State { left: numbers.len() + 1, landed: Landed::default() };
         let state = Arc::new(Mutex::new(state));
         for number in numbers {
+            let failure = state.lock().landed.error.clone();
+            if let (Some(error), AfterFailure::Stop) = (failure, after_failure) {
+                end_one(&state, Err((number, error)), wake);
+                continue;
+            }
             let (shared, place) = ((Arc::clone(&state), wake.clone()), physical_offset(number));
             let done = on_appended(move |outcome| {
                 let outcome = match outcome {
@@ -95,4 +109,30 @@ fn end_one(state: &Mutex<State>, outcome: Result<u64, (usize, LogError)>, wake: 
 
 fn leave_out(physical_offset: u64, error: &dyn std::fmt::Display) {
     tracing::error!(physical_offset, %error, "skipping a delayed message that can never be delivered");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    /// The messages that were passed to a log that refuses the second one, and those that count as failed.
+    fn appended_and_failed(after_failure: AfterFailure) -> (Vec<usize>, Vec<usize>) {
+        let appended = RefCell::new(Vec::new());
+        let append = |number, done: OnAppended| {
+            appended.borrow_mut().push(number);
+            let left_out = LogError::Store(store::StoreError::NotRecords { at: 0, bytes: 0 });
+            done.appended(Err(if number == 1 { LogError::DiskFull } else { left_out }));
+            Ok(())
+        };
+        let flight = Flight::begin(0..4, after_failure, &Wake::default(), |_| 0, append);
+        (appended.into_inner(), flight.landed().unwrap().failed)
+    }
+
+    #[test]
+    fn no_message_overtakes_one_that_has_to_be_repeated() {
+        assert_eq!(appended_and_failed(AfterFailure::Stop), (vec![0, 1], vec![1, 2, 3]));
+        assert_eq!(appended_and_failed(AfterFailure::Continue), (vec![0, 1, 2, 3], vec![1]));
+    }
 }

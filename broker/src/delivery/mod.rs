@@ -12,7 +12,7 @@ use crate::log::OnAppended;
 use crate::message::{MessageWriter, destination_of};
 use crate::topic::TopicTable;
 
-pub(crate) use flight::Flight;
+pub(crate) use flight::{AfterFailure, Flight};
 pub(crate) use service::{DeliveryService, Ending, UNUSED_PERIOD, WAITING_PERIOD, is_held};
 
 /// Appends a message that waited to the topic that it was sent to. Consumers get its properties as sent, with those that

@@ -8,7 +8,7 @@ use store::Admission;
 use timer::{Delivered, Timer};
 
 use super::entry::Note;
-use crate::delivery::{Flight, deliver as deliver_message};
+use crate::delivery::{AfterFailure, Flight, deliver as deliver_message};
 use crate::error::BrokerError;
 use crate::log::{OnAppended, TransferGuard};
 use crate::message::{MessageWriter, Purge};
@@ -37,7 +37,7 @@ pub(super) fn deliver(
     let now_ms = writer.runtime.unix_ms();
     let numbers: Vec<usize> =
         numbers.filter(|number| !writer.purges.covers(&timers[*number].message)).collect();
-    Flight::begin(numbers.into_iter(), wake, place_in(timers), |number, done| {
+    Flight::begin(numbers.into_iter(), AfterFailure::Continue, wake, place_in(timers), |number, done| {
         deliver_one(writer, topics, &timers[number], now_ms, done)
     })
 }
@@ -59,7 +59,7 @@ fn deliver_one(
 
 /// Appends copies of messages that still wait.
 pub(super) fn copy(writer: &MessageWriter, timers: &[Timer], wake: &Wake) -> Flight {
-    Flight::begin(0..timers.len(), wake, place_in(timers), |number, done| {
+    Flight::begin(0..timers.len(), AfterFailure::Continue, wake, place_in(timers), |number, done| {
         let timer = &timers[number];
         let message = MessageView::parse(&timer.message)?;
         let properties = message.all_properties();
@@ -73,7 +73,13 @@ pub(super) fn copy(writer: &MessageWriter, timers: &[Timer], wake: &Wake) -> Fli
 
 /// Appends the records of these purges again.
 pub(super) fn renew(writer: &MessageWriter, purges: &[&Purge], wake: &Wake) -> Flight {
-    Flight::begin(0..purges.len(), wake, |_| 0, |number, done| writer.append_purge(purges[number], done))
+    Flight::begin(
+        0..purges.len(),
+        AfterFailure::Continue,
+        wake,
+        |_| 0,
+        |number, done| writer.append_purge(purges[number], done),
+    )
 }
 
 /// Appends a note.
@@ -81,6 +87,7 @@ pub(super) fn write(writer: &MessageWriter, note: Note, wake: &Wake) -> Flight {
     let (body, properties) = (note.body(), note.properties());
     Flight::begin(
         0..1,
+        AfterFailure::Continue,
         wake,
         |_| 0,
         |_, done| {
