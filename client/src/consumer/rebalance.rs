@@ -107,10 +107,13 @@ async fn rebalance_topic(consumer: &Arc<Consumer>, topic: &str) -> Result<bool, 
         }
     };
     let change = difference(topic, &consumer.held.lock(), &wanted);
+    // A stop can interrupt this, and a queue that is locked but not taken yet stays locked for a minute. Each queue that a
+    // broadcasting consumer gives up writes its file.
+    let at_once = if consumer.needs_lock() || consumer.file.is_some() { 1 } else { QUEUES_AT_ONCE };
     let give_up = |queue| async move { give_up(consumer, &queue).await };
-    stream::iter(change.lost).for_each_concurrent(QUEUES_AT_ONCE, give_up).await;
+    stream::iter(change.lost).for_each_concurrent(at_once, give_up).await;
     let take = |queue| async move { take(consumer, &queue, None).await };
-    let mut outcomes = stream::iter(change.gained).map(take).buffered(QUEUES_AT_ONCE);
+    let mut outcomes = stream::iter(change.gained).map(take).buffered(at_once);
     let mut all_taken = Ok(true);
     // One failure does not keep the other queues from being taken.
     while let Some(taken) = outcomes.next().await {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use client::{
-    Client, ClientConfig, ClientError, ConsumerConfig, Message, PopConfig, PopConsumer, Producer,
-    PullConsumer,
+    Client, ClientConfig, ClientError, ConsumeOutcome, ConsumerConfig, Message, PopConfig, PopConsumer,
+    Producer, PullConsumer, PushConsumer,
 };
 use protocol::header::PullMessageRequestHeader;
 use protocol::message::MessageFields;
@@ -86,6 +86,21 @@ async fn a_consumer_asks_for_the_offsets_of_its_new_queues_at_once() {
     *broker.ignored.lock() = Some(code);
     let _consumer = waiting_consumer(&cluster).await;
     until("it has asked for all offsets", || count(broker, code) == 8).await;
+}
+
+#[tokio::test]
+async fn an_orderly_consumer_that_stops_while_it_takes_queues_leaves_at_most_one_locked() {
+    let cluster = Cluster::start(1, &[("T", 8)]);
+    let (broker, code) = (&cluster.brokers[0], RequestCode::QueryConsumerOffset);
+    *broker.ignored.lock() = Some(code);
+    let client =
+        Client::start(ClientConfig { call_timeout: NEVER, ..ClientConfig::new(&cluster.name_server()) });
+    let listen = |_| async { ConsumeOutcome::Success };
+    let consumer =
+        PushConsumer::start_orderly(&client.unwrap(), quick("G").subscribe("T", "*"), listen).await.unwrap();
+    until("it has locked a queue", || count(broker, code) > 0).await;
+    consumer.stop().await;
+    assert_eq!(count(broker, RequestCode::LockBatchMq), 1);
 }
 
 #[tokio::test]
