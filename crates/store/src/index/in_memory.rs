@@ -4,8 +4,12 @@
 
 use super::file::Entry;
 
-/// The end of a chain. Entries count from 1, so that a new table is zeros, which take no memory until they are written.
-const NONE: u32 = 0;
+/// The end of a chain.
+const NONE: u32 = u32::MAX;
+/// One bucket for each entry of the usual run.
+const BUCKETS_MAX: usize = 1 << 19;
+/// The sizes through which a table grows, so that an idle store has a small one.
+const BUCKETS: [usize; 4] = [1 << 10, 1 << 13, 1 << 16, BUCKETS_MAX];
 /// Keys in one word of a filter, on average. With `BITS_SET` bits for each, about one absent hash in 3,000 passes.
 const KEYS_PER_WORD: u64 = 2;
 const BITS_SET: u32 = 8;
@@ -20,9 +24,10 @@ pub(super) struct RunTable {
 }
 
 impl RunTable {
-    pub(super) fn new(run: &[Entry], buckets: usize) -> Self {
+    pub(super) fn new(run: &[Entry]) -> Self {
+        let buckets = BUCKETS.into_iter().find(|buckets| run.len() <= *buckets).unwrap_or(BUCKETS_MAX);
         let mut table = Self { newest: vec![NONE; buckets].into(), previous: Vec::new() };
-        table.extend(run);
+        table.link(run);
         table
     }
 
@@ -34,17 +39,25 @@ impl RunTable {
     }
 
     /// Adds the entries that were appended to the run.
-    pub(super) fn extend(&mut self, entries: &[Entry]) {
+    pub(super) fn extend(&mut self, run: &[Entry]) {
+        if self.newest.len() < run.len().min(BUCKETS_MAX) {
+            *self = Self::new(run);
+        } else {
+            self.link(&run[self.previous.len()..]);
+        }
+    }
+
+    fn link(&mut self, entries: &[Entry]) {
         for entry in entries {
             let newest = &mut self.newest[slot(entry.hash, self.newest.len())];
-            let number = self.previous.len() as u32 + 1;
+            let number = self.previous.len() as u32;
             self.previous.push(std::mem::replace(newest, number));
         }
     }
 
     /// The entries of the run with this hash, newest first.
     pub(super) fn find<'a>(&'a self, run: &'a [Entry], hash: u64) -> impl Iterator<Item = &'a Entry> {
-        let some = |number: u32| (number != NONE).then(|| number as usize - 1);
+        let some = |number: u32| (number != NONE).then_some(number as usize);
         let newest = some(self.newest[slot(hash, self.newest.len())]);
         let chain = std::iter::successors(newest, move |number| some(self.previous[*number]));
         chain.map(|number| &run[number]).filter(move |entry| entry.hash == hash)
@@ -121,13 +134,25 @@ mod tests {
     }
 
     #[test]
+    fn a_table_grows_with_its_run_and_keeps_all_entries() {
+        let run: Vec<Entry> = (0..10_000).map(entry).collect();
+        let mut table = RunTable::new(&[]);
+        for (len, buckets) in [(0, 1_024), (1_024, 1_024), (1_025, 8_192), (5_000, 8_192), (10_000, 65_536)] {
+            let run = &run[..len];
+            table.extend(run);
+            assert_eq!(table.newest.len(), buckets);
+            assert!(run.iter().all(|entry| table.find(run, entry.hash).eq([entry])));
+        }
+    }
+
+    #[test]
     fn a_table_finds_the_entries_of_a_hash_newest_first() {
         let run: Vec<Entry> = (0..30).map(|nth| Entry { physical_offset: nth, ..entry(nth % 10) }).collect();
         let found = |table: &RunTable, run: &[Entry], number| -> Vec<u64> {
             table.find(run, entry(number).hash).map(|entry| entry.physical_offset).collect()
         };
-        let mut table = RunTable::new(&run[..15], 4);
-        table.extend(&run[15..]);
+        let mut table = RunTable::new(&run[..15]);
+        table.extend(&run);
         assert_eq!((found(&table, &run, 3), found(&table, &run, 10)), (vec![23, 13, 3], vec![]));
         table.reset(&run[20..]);
         assert_eq!(found(&table, &run[20..], 3), [23]);

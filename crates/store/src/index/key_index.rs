@@ -129,7 +129,7 @@ impl KeyIndex {
         let newest =
             (0, run.last().map_or_else(|| sealed_end.saturating_sub(1), |entry| entry.physical_offset));
         let parts = Parts {
-            table: RunTable::new(&run, run_max),
+            table: RunTable::new(&run),
             run,
             has_windows: false,
             run_times: TimeSpan::ALWAYS,
@@ -176,8 +176,9 @@ impl KeyIndex {
         let mut parts = self.parts.write();
         parts.run_times = if parts.run.is_empty() { times } else { parts.run_times.with(times) };
         parts.added_times = Some(parts.added_times.map_or(times, |added| added.with(times)));
-        parts.run.extend_from_slice(entries);
-        parts.table.extend(entries);
+        let Parts { run, table, .. } = &mut *parts;
+        run.extend_from_slice(entries);
+        table.extend(run);
         parts.newest = (times.last, position);
     }
 
