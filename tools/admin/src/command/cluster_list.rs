@@ -37,9 +37,9 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         let rows =
             ask_all(replicas(&info, call.given.value("c")), |(cluster, broker, id, address)| async move {
                 let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-                // A broker that does not answer, or denies the request, stays in the list with empty figures: scripts wait for its row.
-                let figures = session.body_of::<KVTable>(&address, request).await.unwrap_or_default().table;
-                (cluster, broker, id, address, figures)
+                // A broker that does not answer, or denies the request, stays in the list with empty metrics: scripts wait for its row.
+                let metrics = session.body_of::<KVTable>(&address, request).await.unwrap_or_default().table;
+                (cluster, broker, id, address, metrics)
             });
         let rows = rows.await;
         let versions = rows.iter().filter_map(|(.., figures)| figures.get("brokerVersionDesc"));
