@@ -142,11 +142,11 @@ const ENDPOINT: (&str, &str) = (
 /// The same for a replica: its parts, the struct that holds them, what works on that, and its start.
 const REPLICA: (&str, &str) = (
     "crates/broker-log/src/raft",
-    "keys group_room answered in_flight leader_state room_search succession group_clock group_history \
-     name_server_answers log_start version_table replica_addresses state_file snapshot derived_state integrity role apply stamper \
-     replica size_limits questions read_fence noted loss leader_transfer group_view group_identity name_servers diagnosis \
-     obstacles membership configured_peers founding rejoining clock_comparison hand_over support term retention comparison answers \
-     start_log classic_store migrations upgrade watch replica_log salvage new_group startup mod",
+    "keys group_room retention_state answered in_flight appends leader_state room_search succession group_clock group_history \
+     group_record naming change_lock log_start version_table replica_addresses state_file snapshot derived_state integrity role apply \
+     stamper replica saving size_limits questions read_fence noted loss leader_transfer group_view group_identity name_servers \
+     diagnosis obstacles membership configured_peers founding rejoining clock_comparison hand_over support term retention comparison \
+     answers start_log classic_store migrations upgrade watcher tasks replica_log salvage new_group startup mod",
 );
 
 /// The known imports that point to the right: crate, file, and the imported module.

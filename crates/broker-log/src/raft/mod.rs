@@ -18,7 +18,6 @@ mod retention;
 mod start;
 mod status;
 mod version;
-mod watch;
 
 pub use appending::size_limits::BODY_BYTES_MAX;
 pub use applying::snapshot::QueueEnds;

@@ -15,7 +15,7 @@ use super::appending::stamper;
 use super::leading::leader_state::{Inside, TransferGuard};
 use super::replica::RaftReplica;
 use super::retention;
-use super::watch as role_watch;
+use super::start::tasks;
 use crate::state::{Change, TableId, encode_changes};
 use crate::{
     Append, BrokerLog, GroupVersion, Leadership, LogError, MissingOffset, OnApplied, OperationError,
@@ -82,8 +82,7 @@ impl RaftReplica {
 
     /// Whether this replica has led since its start, and knows of no entry of a later leader that it lacks.
     fn has_led_last(&self) -> bool {
-        let has_led = self.prepared.lock().term > 0;
-        has_led && self.log.leader_last() <= self.log.applied().0
+        self.naming.has_led() && self.log.leader_last() <= self.log.applied().0
     }
 
     /// Whether this process was paused a moment ago, so that a request which it reads now may have waited that long.
@@ -129,7 +128,7 @@ impl RaftReplica {
     /// Notes what another replica said meanwhile: it leads, in this term.
     pub fn learn_leader(&self, term: u64, address: &str) {
         if term > self.log.status().borrow().term {
-            *self.led_elsewhere.lock() = Some((term, address.to_owned()));
+            self.succession.learn_leader(term, address);
         }
     }
 
@@ -176,13 +175,13 @@ impl BrokerLog for RaftReplica {
             return append.done.appended(Err(LogError::FollowerFull { node }));
         }
         let is_move = append.admission == store::Admission::Move;
-        let proposal = stamper::proposal(append, &self.in_flight, &self.store, self.runtime.now());
+        let proposal = stamper::proposal(append, &self.appends.in_flight, &self.store, self.runtime.now());
         let Some(proposal) = proposal else { return };
         if is_move {
             return self.log.propose_to_free_space(proposal);
         }
         self.log.queue(proposal);
-        self.submit_queued();
+        self.appends.submit_queued();
     }
 
     fn propose(&self, changes: &[Change], done: OnApplied) {
@@ -195,7 +194,7 @@ impl BrokerLog for RaftReplica {
             return done(Err(error));
         }
         self.log.queue_system(None, &encode_changes(changes), Box::new(ChangeTicket(done)));
-        self.submit_queued();
+        self.appends.submit_queued();
     }
 
     /// Proposes a change, which may be empty. For why this is no read index see docs/adr/0003-reads-go-through-the-log.md.
@@ -243,10 +242,7 @@ impl BrokerLog for RaftReplica {
     fn may_go_elsewhere(&self, refusal: &LogError) -> bool {
         match refusal {
             LogError::NotLeader { .. } | LogError::FenceTimeout | LogError::Stopping => true,
-            LogError::DiskFull if self.room.look_for_some(&self.state) => {
-                self.succession.wanted.notify_one();
-                true
-            }
+            LogError::DiskFull => self.succession.look_for_room(&self.state),
             _ => false,
         }
     }
@@ -274,7 +270,7 @@ impl BrokerLog for RaftReplica {
     }
 
     fn start(self: Arc<Self>, tasks: &Tasks) -> Result<(), OperationError> {
-        role_watch::start(tasks, &self);
+        tasks::start(tasks, &self);
         Ok(())
     }
 

@@ -15,7 +15,7 @@ const MARKS_APART: Duration = Duration::from_millis(10);
 
 /// The progress of the log under a leader.
 #[derive(Debug)]
-pub(in crate::raft) struct AnsweredPart {
+pub(super) struct AnsweredPart {
     /// When everything below these positions was committed: the last one, those of `ANSWERED_WITHIN` before it, and one more.
     marks: VecDeque<(Instant, u64)>,
     /// When a leader was last known.
@@ -24,12 +24,12 @@ pub(in crate::raft) struct AnsweredPart {
 
 impl AnsweredPart {
     /// At a start, `position` is how far the log is applied.
-    pub(in crate::raft) fn new(position: u64, now: Instant) -> Self {
+    pub(super) fn new(position: u64, now: Instant) -> Self {
         Self { marks: VecDeque::from([(now, position)]), led: now }
     }
 
     /// Notes up to where the log is committed, while there is a leader.
-    pub(in crate::raft) fn note(&mut self, committed: u64, now: Instant) {
+    pub(super) fn note(&mut self, committed: u64, now: Instant) {
         self.led = now;
         let Some((since, last)) = self.marks.back().copied() else { return };
         if committed <= last || now < since + MARKS_APART {
@@ -42,7 +42,7 @@ impl AnsweredPart {
     }
 
     /// Messages behind this position may have no answer.
-    pub(in crate::raft) fn end(&self) -> u64 {
+    pub(super) fn end(&self) -> u64 {
         let ends = (self.marks.front(), self.marks.back());
         let (Some((_, first)), Some((since, last))) = ends else { return 0 };
         if self.marks.len() > 1 && *since + LOSS_NOTICED_WITHIN < self.led { *last } else { *first }

@@ -1,6 +1,7 @@
 //! How a leader puts messages and changes into the log, and answers them.
 
-pub(super) mod answered;
+mod answered;
+pub(super) mod appends;
 pub(super) mod half_offset;
 pub(super) mod in_flight;
 pub(super) mod noted;

@@ -41,7 +41,7 @@ impl Ticket for NotedTicket {
 impl RaftReplica {
     /// Proposes the oldest notes.
     pub(in crate::raft) fn propose_noted(&self) {
-        let _gathering = self.gathering.lock();
+        let _gathering = self.appends.gathering.lock();
         // Read before the notes are taken: notes of an older term are already dropped by now.
         let Leadership::Leads { term } = self.state.current() else { return };
         let failed = Arc::default();
@@ -53,7 +53,7 @@ impl RaftReplica {
     /// Proposes all notes, and calls `done` when everything that was proposed before is in force. The last notes share the entry
     /// of the fence.
     pub(in crate::raft) fn propose_noted_and(&self, done: OnApplied) {
-        let _gathering = self.gathering.lock();
+        let _gathering = self.appends.gathering.lock();
         let Leadership::Leads { term } = self.state.current() else {
             return done(Err(LogError::NotLeader { leader: None }));
         };
@@ -85,6 +85,6 @@ impl RaftReplica {
         let (applier, failed) = (Arc::clone(&self.applier), Arc::clone(failed));
         let ticket = NotedTicket { applier, changes, failed, done };
         self.log.queue_system(Some(term), &command, Box::new(ticket));
-        self.submit_queued();
+        self.appends.submit_queued();
     }
 }

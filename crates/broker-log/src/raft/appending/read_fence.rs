@@ -25,19 +25,19 @@ impl RaftReplica {
         if self.follower_without_room(Admission::Move).is_none() {
             return self.fence(done);
         }
-        if self.unconfirmed_reads.lock().len() >= WAITING_MAX {
+        if self.appends.unconfirmed_reads.lock().len() >= WAITING_MAX {
             return done(Err(LogError::Busy));
         }
-        self.unconfirmed_reads.lock().push(done);
-        self.read_arrived.notify_one();
+        self.appends.unconfirmed_reads.lock().push(done);
+        self.appends.read_arrived.notify_one();
     }
 }
 
 /// Runs until it is dropped.
 pub(in crate::raft) async fn confirm_reads(replica: Arc<RaftReplica>) {
     loop {
-        replica.read_arrived.notified().await;
-        let reads = std::mem::take(&mut *replica.unconfirmed_reads.lock());
+        replica.appends.read_arrived.notified().await;
+        let reads = std::mem::take(&mut *replica.appends.unconfirmed_reads.lock());
         let leads = tokio::time::timeout(CONFIRMED_WITHIN, still_leads(&replica)).await == Ok(true);
         for done in reads {
             // The log may commit again by now.

@@ -2,5 +2,6 @@
 
 pub(super) mod apply;
 pub(super) mod derived_state;
+pub(super) mod saving;
 pub(super) mod snapshot;
 pub(super) mod state_file;

@@ -16,11 +16,11 @@ pub(in crate::raft) const UNKNOWN: i64 = i64::MIN;
 /// The wall clock of a broker: its machine's, unless that differs from the time of its group.
 #[derive(Debug)]
 pub struct GroupClock {
-    pub(in crate::raft) machine: Arc<dyn Clock>,
+    pub(super) machine: Arc<dyn Clock>,
     began: Instant,
     /// The group's time at `began`. The monotonic clock carries it from one comparison to the next.
-    pub(in crate::raft) origin_ms: AtomicI64,
-    pub(in crate::raft) doubt_ms: AtomicU64,
+    pub(super) origin_ms: AtomicI64,
+    pub(super) doubt_ms: AtomicU64,
     pub(in crate::raft) is_compared: watch::Sender<bool>,
 }
 

@@ -12,9 +12,10 @@ use futures_util::future::join_all;
 use raft_log::Status;
 use raft_rules::{Claim, GroupIdentity, Mark, Standbys};
 
+use super::naming::Prepared;
 use crate::change;
 use crate::raft::members::questions::Question;
-use crate::raft::replica::{Prepared, RaftReplica};
+use crate::raft::replica::RaftReplica;
 
 /// How often the file is compared with the table, and a leader without an id looks for one.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -49,7 +50,7 @@ impl RaftReplica {
     }
 
     pub(in crate::raft) fn claim_at(&self, status: &Status) -> Option<Claim> {
-        let Prepared { term, began, is_new, epoch_begun, .. } = *self.prepared.lock();
+        let Prepared { term, began, is_new, epoch_begun, .. } = *self.naming.prepared.lock();
         let leads = status.ready && term == status.term;
         let committed = status.committed.filter(|_| leads).map(|index| Mark { term: status.term, index });
         let identity = self.group_identity();
@@ -90,10 +91,10 @@ impl RaftReplica {
     /// Completes the identity of a leader: the first one draws the id, and one that knows of a loss counts it.
     pub(in crate::raft) fn prepare_identity(&self, status: &Status) {
         let term = status.term;
-        if self.prepared.lock().term != term {
+        if self.naming.prepared.lock().term != term {
             self.prepare_name();
         }
-        let mut prepared = self.prepared.lock();
+        let mut prepared = self.naming.prepared.lock();
         prepared.is_new &= !self.state.leads();
         if self.log.loss().is_some() && std::mem::replace(&mut prepared.loss_term, term) != term {
             self.keep_identity(self.group_identity().after_loss());
@@ -107,8 +108,8 @@ impl RaftReplica {
     /// offsets, as they do after a loss.
     fn prepare_name(&self) {
         let (predecessor, is_new) = (self.predecessor(), self.has_never_served());
-        self.prepared.lock().is_new = is_new;
-        let is_first_leader = is_new || !self.history.lock().has_had_leader();
+        self.naming.prepared.lock().is_new = is_new;
+        let is_first_leader = is_new || !self.record.has_had_leader();
         // A restore or an import knows best what it has lost.
         if let Some(other) =
             predecessor.filter(|other| is_first_leader && !other.is_restored_as(self.group_identity()))

@@ -52,13 +52,13 @@ impl RaftReplica {
         let has_returned = self.log.loss().is_some()
             && self.predecessor().is_some_and(|other| other.is_unrelated_to(self.group_identity()));
         let due = (has_returned || self.is_offered_name()).then_some(term);
-        if due.is_some() && self.prepared.lock().epoch_begun != due {
+        if due.is_some() && self.naming.prepared.lock().epoch_begun != due {
             tracing::warn!("another group has had this broker name; its consumers will be moved back");
             if self.change_in_term(&self.owner.reconcile(&self.store, Recovery::Succession)).await.is_err() {
                 return;
             }
         }
-        self.prepared.lock().epoch_begun = due;
+        self.naming.prepared.lock().epoch_begun = due;
     }
 
     /// Makes changes, however long that takes. The log refuses them while the lease has expired, which can return in the same term.

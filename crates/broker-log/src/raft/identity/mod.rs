@@ -2,5 +2,5 @@
 
 pub(super) mod group_identity;
 pub(super) mod loss;
-pub(super) mod name_server_answers;
 pub(super) mod name_servers;
+pub(super) mod naming;

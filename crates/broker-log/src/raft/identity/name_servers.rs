@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft_log::Status;
 use raft_rules::{Cause, KnownGroup, Objection, Standbys, Witness, diagnose};
 
-use super::name_server_answers::Heard;
+use super::naming::Heard;
 use crate::raft::replica::RaftReplica;
 
 /// A name server that is silent for longer is not just restarting.
@@ -17,7 +17,7 @@ const GONE_AFTER: Duration = Duration::from_secs(10);
 impl RaftReplica {
     /// Notes which group a name server knows under this broker name, and its standbys.
     pub fn note_known_group(&self, name_server: &str, known: Option<KnownGroup>, standbys: Standbys) {
-        let mut heard = self.name_servers.heard.lock();
+        let mut heard = self.naming.heard.lock();
         if self.is_blank() {
             // A standby that has taken over is no longer named, and still has the messages.
             heard.standbys.entry(name_server.to_owned()).or_default().extend(standbys);
@@ -51,14 +51,14 @@ impl RaftReplica {
         }
         self.tell_log(&mut heard);
         if was_awaited || before != known {
-            self.name_servers.changed.notify_one();
-            self.name_servers.offer_changed.notify_one();
+            self.naming.changed.notify_one();
+            self.naming.offer_changed.notify_one();
         }
     }
 
     /// Notes that a name server does not answer.
     pub fn note_silent_name_server(&self, name_server: &str) {
-        let mut heard = self.name_servers.heard.lock();
+        let mut heard = self.naming.heard.lock();
         heard.awaited.remove(name_server);
         self.tell_log(&mut heard);
         let now = self.runtime.now();
@@ -81,14 +81,14 @@ impl RaftReplica {
 
     /// Waits for these name servers as at the start, because a lookup has put them in the place of all earlier ones.
     pub fn await_name_servers(&self, addresses: &[String]) {
-        let mut heard = self.name_servers.heard.lock();
+        let mut heard = self.naming.heard.lock();
         heard.awaited.extend(addresses.iter().cloned());
         self.tell_log(&mut heard);
     }
 
     /// Drops the answers of the name servers that have left the configuration.
     pub fn keep_name_servers(&self, addresses: &[String]) {
-        let mut heard = self.name_servers.heard.lock();
+        let mut heard = self.naming.heard.lock();
         heard.awaited.retain(|address| addresses.contains(address));
         heard.known.retain(|address, _| addresses.contains(address));
         self.tell_log(&mut heard);
@@ -108,7 +108,7 @@ impl RaftReplica {
 
     /// The other group that has or last had the name, unless a name server knows this one.
     pub(in crate::raft) fn predecessor(&self) -> Option<KnownGroup> {
-        let (heard, identity) = (self.name_servers.heard.lock(), self.group_identity());
+        let (heard, identity) = (self.naming.heard.lock(), self.group_identity());
         let all = || heard.known.values().chain(heard.forgotten.values());
         let is_unknown = self.is_blank() || all().all(|known| known.identity.differs_from(identity));
         all().max_by_key(|known| known.identity.generation).copied().filter(|_| is_unknown)
@@ -116,7 +116,7 @@ impl RaftReplica {
 
     /// Whether a name server is about to give this group the name of an unrelated one.
     pub(in crate::raft) fn is_offered_name(&self) -> bool {
-        let (heard, identity) = (self.name_servers.heard.lock(), self.group_identity());
+        let (heard, identity) = (self.naming.heard.lock(), self.group_identity());
         heard.known.iter().chain(&heard.forgotten).any(|(name_server, known)| {
             known.is_unrelated_to(identity)
                 && (known.is_forgotten || known.yields_to(identity))
@@ -135,14 +135,14 @@ impl RaftReplica {
 
     /// Judges the answers again. Returns whether this replica must not serve as a leader.
     pub(in crate::raft) fn is_refused(&self, status: &Status) -> bool {
-        let mut heard = self.name_servers.heard.lock();
+        let mut heard = self.naming.heard.lock();
         // The identity may have changed.
         self.tell_log(&mut heard);
         self.is_suspended(&heard, status)
     }
 
     fn is_suspended(&self, heard: &Heard, status: &Status) -> bool {
-        let (known, is_new) = (heard.groups(), self.prepared.lock().is_new);
+        let (known, is_new) = (heard.groups(), self.naming.prepared.lock().is_new);
         self.claim_at(status).is_some_and(|claim| {
             KnownGroup::suspension(&known, &claim).is_some()
                 || KnownGroup::stop(&known, claim.identity, is_new)
@@ -151,14 +151,14 @@ impl RaftReplica {
 
     /// Whether this replica would be refused as a leader, whatever its log holds, while another one may serve.
     pub(in crate::raft) fn lacks_name(&self) -> bool {
-        let known = self.name_servers.heard.lock().groups();
+        let known = self.naming.heard.lock().groups();
         !self.is_blank() && KnownGroup::refuses_only(&known, self.group_identity())
     }
 
     /// Whether this replica waits to found a second group beside the one that runs under its broker name.
     pub fn is_beside_running_group(&self) -> bool {
-        let is_running = self.name_servers.heard.lock().known.values().any(|known| known.is_running);
-        let diagnosis = self.waiting.view().and_then(|view| diagnose(&view));
+        let is_running = self.naming.heard.lock().known.values().any(|known| known.is_running);
+        let diagnosis = self.record.waiting_view().and_then(|view| diagnose(&view));
         is_running
             && self.is_blank()
             && diagnosis.is_some_and(|diagnosis| diagnosis.cause == Cause::Unfounded)
@@ -167,7 +167,7 @@ impl RaftReplica {
     /// The name server that keeps this replica from the routes, from serving, voting or founding a group, and why.
     pub(in crate::raft) fn objection(&self) -> Option<(String, Objection)> {
         let status = self.log.status().borrow().clone();
-        let heard = self.name_servers.heard.lock();
+        let heard = self.naming.heard.lock();
         let known = heard.groups();
         let (at, objection) = match (self.claim_at(&status), heard.witness) {
             (None, _) => {

@@ -36,7 +36,7 @@ pub(in crate::raft) async fn keep_handing_over(replica: Arc<RaftReplica>) {
         let preferred = preference.target(replica.number, |node| lacks(&status, node), replica.runtime.now());
         let Some(obstacle) = cause else {
             logged = None;
-            replica.room.end(Search::None);
+            replica.succession.room.end(Search::None);
             if let Some(target) = preferred {
                 replica.hand_over_to_preferred(target, &mut preference).await;
             }
@@ -44,7 +44,7 @@ pub(in crate::raft) async fn keep_handing_over(replica: Arc<RaftReplica>) {
         };
         let moved = replica.hand_over_for_obstacle(obstacle).await;
         let is_stuck = !matches!(moved, Ok(true)) && !replica.has_room();
-        replica.room.end(if is_stuck { Search::NotFound } else { Search::None });
+        replica.succession.room.end(if is_stuck { Search::NotFound } else { Search::None });
         match moved {
             Ok(true) => {}
             _ if logged.replace(obstacle) == Some(obstacle) => {}

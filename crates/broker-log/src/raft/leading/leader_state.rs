@@ -132,12 +132,12 @@ impl LeaderState {
     }
 
     /// Sets the leadership, and ends a hold of the previous one. Returns false if nothing changed.
-    pub(in crate::raft) fn set(&self, leadership: Leadership, now: Instant) -> bool {
+    pub(super) fn set(&self, leadership: Leadership, now: Instant) -> bool {
         self.change(leadership, false, now)
     }
 
     /// The same for a leader that begins on hold.
-    pub(in crate::raft) fn set_held(&self, leadership: Leadership, now: Instant) -> bool {
+    pub(super) fn set_held(&self, leadership: Leadership, now: Instant) -> bool {
         self.change(leadership, true, now)
     }
 
@@ -186,7 +186,7 @@ impl LeaderState {
     }
 
     /// Admits no further requests as long as the hold exists.
-    pub(in crate::raft) fn hold(self: &Arc<Self>) -> Hold {
+    pub(super) fn hold(self: &Arc<Self>) -> Hold {
         let mut holds = self.holds.lock();
         holds.count += 1;
         self.is_held.store(true, Ordering::SeqCst);
@@ -202,7 +202,7 @@ impl LeaderState {
     }
 
     /// Ends the hold with which a leader of this term began: a late call must not release a later term.
-    pub(in crate::raft) fn release_in(&self, term: u64) {
+    pub(super) fn release_in(&self, term: u64) {
         let leadership = self.leadership.borrow();
         if *leadership == (Leadership::Leads { term }) && self.is_beginning.swap(false, Ordering::SeqCst) {
             let current = self.holds.lock().leadership;
@@ -216,7 +216,7 @@ impl LeaderState {
     }
 
     /// Waits until all requests that were admitted before this call have reached the log.
-    pub(in crate::raft) async fn until_served(&self) {
+    pub(super) async fn until_served(&self) {
         let count = &self.inside[self.turn.fetch_add(1, Ordering::SeqCst) & 1];
         while count.load(Ordering::SeqCst) > 0 {
             tokio::time::sleep(LEFT_YET).await;

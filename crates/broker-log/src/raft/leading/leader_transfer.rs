@@ -101,7 +101,7 @@ impl RaftReplica {
             // Offsets that are noted and not proposed would be lost with the leadership.
             self.fence(Box::new(move |outcome| drop(sender.send(outcome))));
             let _ = receiver.await;
-            while !self.in_flight.is_empty() {
+            while !self.appends.in_flight.is_empty() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };

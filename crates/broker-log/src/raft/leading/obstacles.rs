@@ -1,7 +1,6 @@
 //! Finds what speaks against this replica as the leader, from which its rank follows (docs/adr/0030).
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use config::FlushDiskType;
@@ -27,7 +26,7 @@ impl RaftReplica {
     /// Waits until the disk holds up the log. Returns at once while it does.
     pub async fn until_held_up(&self) {
         // The sender lives as long as `self`.
-        drop(self.is_held_up.subscribe().wait_for(|is_held_up| *is_held_up).await);
+        drop(self.succession.is_held_up.subscribe().wait_for(|is_held_up| *is_held_up).await);
     }
 
     /// Whether the disk takes messages.
@@ -46,7 +45,7 @@ impl RaftReplica {
             (self.lacks_name(), Obstacle::Refused),
             (!self.has_room(), Obstacle::FullDisk),
             (self.clock.ahead_ms() != 0, Obstacle::WrongClock),
-            (self.is_short_alone.load(Ordering::Relaxed), Obstacle::ShortOfSpace),
+            (self.retention.is_short_alone(), Obstacle::ShortOfSpace),
         ];
         obstacles.into_iter().filter_map(|(is_there, obstacle)| is_there.then_some(obstacle)).min()
     }
@@ -118,7 +117,10 @@ pub(in crate::raft) async fn keep_examining(replica: Arc<RaftReplica>) {
         };
         let finding = health.examine(symptoms, replica.runtime.now());
         let is_held_up = symptoms.slow_for.max(disk.runs_for) >= EXAMINATION_PERIOD;
-        replica.is_held_up.send_if_modified(|was| std::mem::replace(was, is_held_up) != is_held_up);
+        replica
+            .succession
+            .is_held_up
+            .send_if_modified(|was| std::mem::replace(was, is_held_up) != is_held_up);
         if is_held_up || symptoms.is_unreadable || health.has_stalled() || finding.doubt.is_some() {
             replica.state.activity.note();
         }

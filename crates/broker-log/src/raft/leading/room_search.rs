@@ -8,7 +8,7 @@ use super::leader_state::{Hold, LeaderState};
 
 /// What a leader with a full disk knows of the other replicas.
 #[derive(Debug, Default)]
-pub(in crate::raft) enum Search {
+pub(super) enum Search {
     /// It has not asked them.
     #[default]
     None,
@@ -20,13 +20,13 @@ pub(in crate::raft) enum Search {
 
 /// The search for a replica with room.
 #[derive(Debug, Default)]
-pub(in crate::raft) struct RoomSearch {
+pub(super) struct RoomSearch {
     search: Mutex<Search>,
 }
 
 impl RoomSearch {
     /// Called when a send meets a full disk: holds the leader for a search, unless one has already failed. Returns whether it holds.
-    pub(in crate::raft) fn look_for_some(&self, state: &Arc<LeaderState>) -> bool {
+    pub(super) fn look_for_some(&self, state: &Arc<LeaderState>) -> bool {
         let mut search = self.search.lock();
         if let Search::None = *search {
             *search = Search::UnderWay { _hold: state.hold() };
@@ -35,7 +35,7 @@ impl RoomSearch {
     }
 
     /// Ends the search, and its hold.
-    pub(in crate::raft) fn end(&self, how: Search) {
+    pub(super) fn end(&self, how: Search) {
         *self.search.lock() = how;
     }
 }

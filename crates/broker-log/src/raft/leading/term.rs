@@ -20,7 +20,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Leads until it is dropped, which ends the term. The first poll sets the leadership.
 pub(in crate::raft) async fn lead(replica: Arc<RaftReplica>, term: u64) -> Infallible {
     replica.owner.leadership_changes();
-    replica.owner.begins_to_lead(&replica.store, replica.first_unanswered());
+    replica.owner.begins_to_lead(&replica.store, replica.appends.first_unanswered(&replica.store));
     let mut preparing = pin!(prepare(&replica, term));
     // As a rule nothing is missing, and no request has to wait.
     if preparing.as_mut().now_or_never().is_some() {
@@ -33,7 +33,7 @@ pub(in crate::raft) async fn lead(replica: Arc<RaftReplica>, term: u64) -> Infal
     }
     loop {
         let due = replica.runtime.grid().after(replica.runtime.now(), PERIOD);
-        let _ = tokio::time::timeout_at(due.into(), replica.name_servers.offer_changed.notified()).await;
+        let _ = tokio::time::timeout_at(due.into(), replica.naming.until_offer_changes()).await;
         replica.begin_epoch_for_name(term).await;
     }
 }

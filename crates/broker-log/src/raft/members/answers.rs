@@ -54,7 +54,7 @@ async fn keep_answering(replica: Arc<RaftReplica>, mut waiting: mpsc::Receiver<A
             Question::Facts => encode(&replica.view().own),
             Question::Term => encode(&replica.log.vote_term()),
             Question::Clock => encode(&replica.runtime.unix_ms()),
-            Question::Complaint => encode(&*replica.succession.complaint.lock()),
+            Question::Complaint => encode(&replica.succession.complaint()),
             Question::Fitness => {
                 replica.review_obstacles();
                 let rank = rank(replica.log.obstacle(), false);

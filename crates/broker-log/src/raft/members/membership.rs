@@ -202,7 +202,7 @@ impl RaftReplica {
 
     /// Removes a member, whether it has a vote or not.
     pub async fn remove_replica(&self, number: u64) -> Result<(), OperationError> {
-        let _no_rejoining = self.member_change.lock().await;
+        let _no_rejoining = self.member_change.0.lock().await;
         Ok(self.insist(|| self.log.remove_member(number)).await?)
     }
 

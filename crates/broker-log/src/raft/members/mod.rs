@@ -1,6 +1,7 @@
 //! The members of the group, and what they ask each other.
 
 pub(super) mod answers;
+pub(super) mod change_lock;
 pub(super) mod configured_peers;
 pub(super) mod founding;
 pub(super) mod membership;

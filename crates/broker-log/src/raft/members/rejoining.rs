@@ -45,7 +45,7 @@ async fn take_back(replica: &RaftReplica, peer: &PeerStatus, store: OtherStore) 
         return Err(GroupError::Invalid(why.to_owned()));
     };
     replica.check_reader(peer.node, &peer.address).await?;
-    let _no_removal = replica.member_change.lock().await;
+    let _no_removal = replica.member_change.0.lock().await;
     replica.log.replace_store(peer.node, store).await?;
     tracing::warn!(
         node = peer.node,

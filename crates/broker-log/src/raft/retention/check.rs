@@ -200,7 +200,7 @@ fn give_up_what_no_member_has(replica: &RaftReplica, reports: &Reports) {
 }
 
 fn note_shortage(replica: &RaftReplica, is_short_alone: bool) {
-    match (replica.is_short_alone.swap(is_short_alone, Ordering::Relaxed), is_short_alone) {
+    match (replica.retention.is_short_alone.swap(is_short_alone, Ordering::Relaxed), is_short_alone) {
         (false, true) => tracing::error!(
             "this disk is nearly full, and no majority reports the same: the group deletes nothing early, and this replica leaves \
              the leadership to others. Free space, or grow the disk"

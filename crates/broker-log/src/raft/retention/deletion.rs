@@ -31,7 +31,7 @@ pub(super) async fn delete(replica: &RaftReplica) -> Result<usize, OperationErro
 
 /// The same up to any position. Other members do not learn of it as expired.
 pub(super) async fn delete_up_to(replica: &RaftReplica, position: u64) -> Result<usize, OperationError> {
-    let _deleting = replica.deleting.lock().await;
+    let _deleting = replica.retention.deleting.lock().await;
     let position = position.min(replica.store.unread_from());
     let deleted =
         if position > replica.segments.start() { delete_before(replica, position).await } else { Ok(0) };

@@ -61,9 +61,13 @@ async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, 
         expired_before,
         needed_before: pressure.needed_before,
         keep_from: replica.segments.segment_start(keep_from),
-        eviction: *replica.group_room.eviction.lock(),
+        eviction: *replica.retention.group_room.eviction.lock(),
     };
-    Ok(if replica.is_rescue { Report { expired_before: 0, needed_before: 0, ..report } } else { report })
+    Ok(if replica.retention.is_rescue {
+        Report { expired_before: 0, needed_before: 0, ..report }
+    } else {
+        report
+    })
 }
 
 /// Asks all members for their reports. `expired` applies to that of this replica.
@@ -74,7 +78,7 @@ pub(in crate::raft) async fn collect(
     let members = replica.members(|_| true);
     let ask = |&node: &u64| async move {
         let report: Report = replica.ask(node, Question::Retention, REPORTED_WITHIN).await?;
-        replica.group_room.note_report(node, report.room_until);
+        replica.retention.group_room.note_report(node, report.room_until);
         Some(Report { node, ..report })
     };
     let answers = join_all(members.iter().filter(|node| **node != replica.number).map(ask)).await;
@@ -99,7 +103,7 @@ pub(in crate::raft) async fn collect(
 
 /// Keeps the leader's limit for appends up to date, and lets the follower that sets it evict. Runs until it is dropped.
 pub(in crate::raft) async fn watch_followers(replica: Arc<RaftReplica>) {
-    let room = &replica.group_room;
+    let room = &replica.retention.group_room;
     let update = || {
         let status = replica.log.status().borrow().clone();
         room.update(&status, replica.number, replica.segments.segment_bytes(), replica.runtime.now());

@@ -5,3 +5,4 @@ pub(super) mod new_group;
 pub(super) mod salvage;
 pub(super) mod start_log;
 pub(super) mod startup;
+pub(super) mod tasks;

@@ -22,7 +22,7 @@ use crate::raft::appending::stamper::QueueStamper;
 use crate::raft::applying::apply::{Applier, Sink};
 use crate::raft::applying::state_file::StateFile;
 use crate::raft::clock::group_clock::GroupClock;
-use crate::raft::identity::name_server_answers::first_witness;
+use crate::raft::identity::naming::first_witness;
 use crate::raft::keys::{log_name, members};
 use crate::raft::retention::log_start::LogStart;
 use crate::raft::version::version_table::version_max;

@@ -3,33 +3,32 @@
 //! Always true: every step runs under the lock of the store, and none builds on a log that is not repaired and recovered.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use config::{Config, Identity, LiveConfig, RaftPeer};
 use disk::{Bug, Reserve, Segments, planted};
 use net::Network;
-use parking_lot::Mutex;
 use raft_log::{BulkBudget, RaftLog, RecoveredLog, Waiting, is_of_group};
-use runtime::{Runtime, watch};
+use runtime::Runtime;
 use store::{Hooks, MessageStore};
 use store_dir::{Origin, OwnedStore, mark};
 
 use super::classic_store::{inherit, keep_classic_tables, warn_of_copied_tables};
 use super::start_log::{LogParts, open_segments};
 use crate::local::StateFiles;
-use crate::raft::appending::answered::AnsweredPart;
+use crate::raft::appending::appends::Appends;
 use crate::raft::applying::apply::Applier;
 use crate::raft::applying::state_file::StateFile;
 use crate::raft::clock::group_clock::GroupClock;
-use crate::raft::identity::name_server_answers::NameServers;
+use crate::raft::identity::naming::Naming;
 use crate::raft::leading::leader_state::LeaderState;
-use crate::raft::leading::room_search::RoomSearch;
 use crate::raft::leading::succession::Succession;
+use crate::raft::members::change_lock::ChangeLock;
 use crate::raft::members::replica_addresses::ReplicaAddresses;
 use crate::raft::replica::RaftReplica;
-use crate::raft::retention::group_room::GroupRoom;
 use crate::raft::retention::log_start::LogStart;
+use crate::raft::retention::retention_state::RetentionState;
 use crate::raft::status::diagnosis::configured_facts;
+use crate::raft::status::group_record::GroupRecord;
 use crate::raft::version::version_table::VersionTable;
 use crate::state::Tables;
 use crate::{BrokerLog, LogOwner, OperationError, ReplicaError, StoreOrigin};
@@ -150,48 +149,33 @@ impl ReplicaParts {
 
     fn assemble(self, config: &Config, started: Started) -> Arc<RaftReplica> {
         let Started { number, peers, segments, log, store, applier, opened_at } = started;
-        let submitting = Arc::clone(&log);
         Arc::new(RaftReplica {
+            appends: Appends::new(Arc::clone(&log), opened_at, self.runtime.now()),
+            applier,
+            clock: self.clock,
+            naming: Naming::new(config.name_servers()),
+            state: Arc::new(LeaderState::new()),
+            succession: Succession::new(),
+            member_change: ChangeLock::default(),
+            retention: RetentionState::new(self.directory.facts().is_rescue),
+            record: GroupRecord::new(self.waiting),
             name: config.raft.group.clone(),
             number,
             peers,
-            is_rescue: self.directory.facts().is_rescue,
-            directory: self.directory,
-            log,
-            submit_at_end: Arc::new(move || submitting.submit_queued()),
-            store,
-            state: Arc::new(LeaderState::new()),
-            addresses: self.addresses,
-            version: self.version,
-            log_start: self.log_start,
-            deleting: tokio::sync::Mutex::default(),
-            is_short_alone: AtomicBool::new(false),
-            group_room: GroupRoom::default(),
-            unconfirmed_reads: Mutex::default(),
-            read_arrived: tokio::sync::Notify::new(),
-            clock: self.clock,
-            applier,
-            segments,
-            owner: self.owner,
-            in_flight: Arc::default(),
-            room: RoomSearch::default(),
-            reserve: self.reserve,
-            succession: Succession::default(),
-            is_held_up: watch::Sender::new(false),
-            led_elsewhere: Mutex::default(),
-            history: Mutex::default(),
-            name_servers: NameServers::new(config.name_servers()),
-            waiting: self.waiting,
-            member_change: tokio::sync::Mutex::default(),
-            prepared: Mutex::default(),
-            opened_at,
-            answered: Mutex::new(AnsweredPart::new(opened_at, self.runtime.now())),
-            gathering: Mutex::default(),
             config: self.config,
             address: self.identity.address.into(),
             identity: self.identity,
             runtime: self.runtime,
             network: self.network,
+            owner: self.owner,
+            directory: self.directory,
+            log,
+            segments,
+            store,
+            reserve: self.reserve,
+            addresses: self.addresses,
+            version: self.version,
+            log_start: self.log_start,
         })
     }
 }

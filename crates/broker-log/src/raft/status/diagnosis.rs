@@ -48,7 +48,7 @@ impl RaftReplica {
             objection: self.own_objection(),
             ..configured_facts(&self.config.get(), &self.identity)
         });
-        let earlier = self.waiting.view().filter(|_| self.waits()).unwrap_or_default();
+        let earlier = self.record.waiting.view().filter(|_| self.waits()).unwrap_or_default();
         own.waited_ms = earlier.own.waited_ms;
         for asked in earlier.own.peers {
             if let Some(peer) = own.peers.iter_mut().find(|peer| peer.node == asked.node) {
@@ -61,7 +61,7 @@ impl RaftReplica {
     /// What an operator has to do.
     pub(in crate::raft) fn needs(&self) -> Option<String> {
         let is_outcast = self.log.status().borrow().outcast.is_some();
-        let has_answers = self.waiting.view().is_some_and(|view| !self.is_outdated(&view));
+        let has_answers = self.record.waiting.view().is_some_and(|view| !self.is_outdated(&view));
         let is_due = is_outcast || (has_answers && self.waits());
         let diagnosis = is_due.then(|| diagnose(&self.view()))??;
         (diagnosis.cause != Cause::Electing).then(|| diagnosis.to_string())
@@ -118,7 +118,7 @@ pub(in crate::raft) async fn keep_diagnosing(replica: Arc<RaftReplica>) {
         let now = replica.runtime.now();
         since = replica.waits().then(|| since.unwrap_or(now));
         let Some(waited) = since.map(|since| now - since).filter(|waited| *waited >= REPORTED_AFTER) else {
-            replica.waiting.end();
+            replica.record.waiting.end();
             continue;
         };
         let own = replica.view().own;
@@ -132,7 +132,7 @@ pub(in crate::raft) async fn keep_diagnosing(replica: Arc<RaftReplica>) {
             other.address = replica.addresses.of(other.node).unwrap_or_default();
         }
         if replica.waits() && !replica.is_outdated(&view) {
-            replica.waiting.publish(view, waited);
+            replica.record.waiting.publish(view, waited);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::raft::replica::RaftReplica;
 impl RaftReplica {
     /// The last failover.
     pub fn failover(&self) -> Failover {
-        self.history.lock().failover
+        self.record.history.lock().failover
     }
 
     /// The end of each replica's log, as far as it is known here.
@@ -32,7 +32,7 @@ impl RaftReplica {
     pub(in crate::raft) fn as_master_and_slaves(&self) -> HARuntimeInfo {
         let end = self.store.commit_log_max();
         let status = self.log.status().borrow().clone();
-        let speed = |node: u64| signed(self.history.lock().speed_of(node));
+        let speed = |node: u64| signed(self.record.history.lock().speed_of(node));
         let info = HARuntimeInfo { master_commit_log_max_offset: signed(end), ..HARuntimeInfo::default() };
         if status.role != Role::Leader {
             let leader = status.leader.filter(|leader| *leader != self.number);

@@ -1,0 +1,34 @@
+//! What the tasks of retention keep, and what the other folders may learn of it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::group_room::{GroupRoom, RoomLimit};
+
+/// The state of `retention`.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct RetentionState {
+    /// Locked while segments are deleted.
+    pub(super) deleting: tokio::sync::Mutex<()>,
+    /// Whether the store was superseded, and runs so that its messages can be read. Retention deletes none of them.
+    pub(super) is_rescue: bool,
+    /// Written by `check`.
+    pub(super) is_short_alone: AtomicBool,
+    /// Written by `reporting`.
+    pub(super) group_room: GroupRoom,
+}
+
+impl RetentionState {
+    pub(in crate::raft) fn new(is_rescue: bool) -> Self {
+        Self { is_rescue, ..Self::default() }
+    }
+
+    /// Whether this replica's disk is short of space while those of the majority are not.
+    pub(in crate::raft) fn is_short_alone(&self) -> bool {
+        self.is_short_alone.load(Ordering::Relaxed)
+    }
+
+    /// How far the log can grow, if this replica leads and its log is near that limit.
+    pub(in crate::raft) fn room_limit(&self) -> Option<RoomLimit> {
+        self.group_room.limit()
+    }
+}

@@ -1,0 +1,48 @@
+//! What a replica records about its group for tools and metrics.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use raft_log::Waiting;
+use raft_rules::GroupView;
+
+use super::group_history::GroupHistory;
+use crate::Leadership;
+
+/// The state of `status`.
+pub(in crate::raft) struct GroupRecord {
+    pub(super) history: Mutex<GroupHistory>,
+    /// Written by `diagnosis`.
+    pub(super) waiting: Waiting,
+}
+
+impl GroupRecord {
+    pub(in crate::raft) fn new(waiting: Waiting) -> Self {
+        Self { history: Mutex::default(), waiting }
+    }
+
+    /// Records the current leadership.
+    pub(in crate::raft) fn note_leadership(&self, leadership: &Leadership, now: Instant, now_ms: i64) {
+        self.history.lock().note_leadership(leadership, now, now_ms);
+    }
+
+    /// Samples the replicas' positions, at most once a second.
+    pub(in crate::raft) fn note_positions(
+        &self,
+        positions: impl FnOnce() -> BTreeMap<u64, u64>,
+        now: Instant,
+    ) {
+        self.history.lock().note_positions(positions, now);
+    }
+
+    /// Whether this replica has led or followed since its start.
+    pub(in crate::raft) fn has_had_leader(&self) -> bool {
+        self.history.lock().has_had_leader()
+    }
+
+    /// What this replica last learned of its group while it waited.
+    pub(in crate::raft) fn waiting_view(&self) -> Option<GroupView> {
+        self.waiting.view()
+    }
+}
