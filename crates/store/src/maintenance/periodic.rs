@@ -4,20 +4,20 @@
 //! Always true: a checkpoint is stored only after everything that it covers is on the disk, log first. A close, an operator's
 //! request or a test that needs one of these steps at once calls it directly; locks keep it and the background work apart.
 
+mod cleaning;
 mod closing;
 pub(crate) mod pressure;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::Instant;
 
 use disk::{GroupFlush, Space};
 use parking_lot::Mutex;
 
-use super::disk_usage::{DiskLevel, DiskUsage};
 use super::moment::Moment;
-use super::retention::{RetentionDecision, RetentionView, Shortage};
+use super::retention::Shortage;
 use crate::commit_log::store_times::SetBacks;
 use crate::consume_queue::{ConsumeQueue, EncodedEnds, Holding, QueueEndsFile};
 use crate::error::{StoreError, unless_full};
@@ -26,7 +26,6 @@ use crate::recovery::checkpoint::{Checkpoint, CheckpointFile};
 use crate::recovery::queue_rebuild::QueueRebuild;
 use crate::recovery::startup::{check_queue, first_time, trim_queue};
 use crate::state::{LogEnd, StoreState};
-use crate::waiting::HeldBack;
 
 /// More queues than this are not synced one by one: one sync of the whole file system takes less time.
 const SYNCED_SINGLY_MAX: usize = 64;
@@ -319,82 +318,6 @@ impl Maintenance {
         }
     }
 
-    /// Checks the disk's free space: deletes what has expired, and refuses messages while the disk is too full. Returns how many
-    /// segments were deleted.
-    pub(crate) fn clean(&self, asked: bool) -> Result<usize, StoreError> {
-        let usage = self.usage_for_retention()?;
-        if usage.level() == DiskLevel::OverLimit {
-            // Nothing behind the last checkpoint may be deleted, and a full disk cannot wait for the next one.
-            unless_full(self.checkpoint(), "a checkpoint")?;
-        }
-        let decision = self.decide(&usage, asked)?;
-        self.set_gate(&usage);
-        // A log that the caller writes needs a snapshot before a segment may go: only the caller deletes in it.
-        let Some(flush) = &self.flush else { return Ok(0) };
-        if let Some(before) = self.state.held_back() {
-            self.state.move_waiting(HeldBack { before, reach: before, is_short: usage.is_short() });
-        }
-        let Some(position) = decision.delete_before else { return Ok(0) };
-        if usage.is_filling() && self.state.retention.read().keeps_unread {
-            self.state.tell_unconsumed_before(position);
-        }
-        // The copies of the messages that waited in these segments must survive a power cut.
-        flush.flush()?;
-        let dropped = self.drop_before(position)?;
-        if dropped > 0 {
-            self.state.tell_deleted(dropped, decision.early);
-        }
-        if dropped > 0 && !usage.takes_sends {
-            self.set_gate(&self.disk_usage()?);
-        }
-        Ok(dropped)
-    }
-
-    fn decide(&self, usage: &DiskUsage, asked: bool) -> Result<RetentionDecision, StoreError> {
-        let state = &self.state;
-        let mut segments: Vec<(u64, i64)> =
-            state.segments.list()?.iter().map(|info| (info.start, ms(info.modified))).collect();
-        // A file was written before the next one, even if a copy or a repair gave it a later time.
-        for at in (1..segments.len()).rev() {
-            segments[at - 1].1 = segments[at - 1].1.min(segments[at].1);
-        }
-        // The owner of a log stores a checkpoint before it deletes.
-        let covered = if self.flush.is_some() { self.covered() } else { u64::MAX };
-        let uploaded = state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.keep_from());
-        let is_lasting = self.shortage.lock().note(usage, state.now());
-        let retention = state.retention.read().clone();
-        let view = RetentionView {
-            now: state.hooks.runtime.unix_ms(),
-            hour: state.hooks.runtime.clock().hour(),
-            level: usage.level(),
-            excess_bytes: if is_lasting { usage.excess_bytes } else { 0 },
-            asked,
-            segments: &segments,
-            keep_from: state.applied().min(covered).min(uploaded),
-        };
-        Ok(state.decide_below_floor(&retention, view, retention.keeps_unread && !usage.is_filling()))
-    }
-
-    /// Takes messages, or refuses them because the disk is too full.
-    fn set_gate(&self, usage: &DiskUsage) {
-        let used_percent = if usage.takes_sends { 0 } else { usage.used_percent as u8 };
-        let was = self.state.disk_full.swap(used_percent, Ordering::AcqRel);
-        match (was, used_percent) {
-            (0, 1..) if self.state.held_back().is_some() => tracing::error!(
-                "the disk is {used_percent} % full, and its oldest segment holds delayed messages, retries or open transactions: \
-                 messages are refused until those are delivered or moved, or space is freed"
-            ),
-            (0, 1..) => {
-                tracing::error!(
-                    "the disk is {used_percent} % full: messages are refused until space is freed or old ones expire. Add space, \
-                     or run `mqadmin doctor` for a shorter retention. If other files fill a large disk, raise diskSpaceWarningLevelRatio and diskSpaceCleanForciblyRatio"
-                )
-            }
-            (1.., 0) => tracing::info!("the disk has free space again; accepting messages"),
-            _ => {}
-        }
-    }
-
     /// Deletes the segments before `position`, and what queues and index know of them.
     pub(crate) fn drop_before(&self, position: u64) -> Result<usize, StoreError> {
         let state = &self.state;
@@ -452,9 +375,4 @@ impl Maintenance {
         let path = self.state.queues.directory();
         Ok(self.state.disk.space(path).map_err(|error| disk::DiskError::io("measure", path, error))?)
     }
-}
-
-fn ms(time: std::time::SystemTime) -> i64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
