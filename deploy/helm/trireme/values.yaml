@@ -83,7 +83,7 @@ nameServer:
   securityContext: {}
 
 broker:
-  # Every key of a broker's configuration, for instance maxMessageSize: 1048576.
+  # Every key of a broker's configuration, for instance maxMessageSize: 1048576. Put a retention in quotes: fileReservedTime: "+96".
   config:
     flushDiskType: SYNC_FLUSH
   # A secret with a key `broker.conf`, a configuration file: for users and passwords, which arguments would show. Keys above go before it.

@@ -5,6 +5,10 @@
 {{- fail "broker.extraVolumeMounts already has /backup. Remove that mount, or leave backup.existingClaim out" }}
 {{- end }}
 {{- end }}
+{{- $retention := dig "fileReservedTime" "" (.Values.broker.config | default dict) }}
+{{- if not (kindIs "string" $retention) }}
+{{- fail (printf `broker.config.fileReservedTime is the number %[1]v, and YAML drops the plus sign of a number. Write fileReservedTime: "+%[1]v" to keep unread messages while the disk has space, or fileReservedTime: "%[1]v" to delete them after that time too. On the command line, use --set-string` $retention) }}
+{{- end }}
 {{- range .Values.addGroups }}
 {{- if ge (trimPrefix "broker-" . | int) (int $.Values.groups) }}
 {{- fail (printf "addGroups has %s, but the last group is broker-%d. Correct the name, or raise groups" . (sub $.Values.groups 1)) }}
