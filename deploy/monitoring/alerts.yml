@@ -94,21 +94,31 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          description: Expired messages are deleted even if they are unread. Above diskSpaceWarningLevelRatio sends are rejected.
+          description: Above diskSpaceWarningLevelRatio sends are rejected.
+
+      - alert: UnreadMessagesAtRisk
+        expr: >-
+          max by (namespace, cluster, node_id) (rocketmq_storage_unread_at_risk) == 1
+          unless on (namespace, cluster, node_id) rocketmq_consumer_unread_expired_age_seconds < 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} will soon delete unread messages, because a disk is filling"
+          description: Find the consumer groups with mqadmin doctor and consumerProgress. Start their consumers or add disk space, or delete an abandoned group.
 
       - alert: UnreadMessagesExpired
         expr: rocketmq_consumer_unread_expired_age_seconds < 3600
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.consumer_group }} has lost unread messages of {{ $labels.topic }} on {{ $labels.node_id }}"
-          description: They had expired, and a disk is above diskMaxUsedSpaceRatio. Start the consumers or add disk space; delete the consumer group if it is abandoned.
+          description: They had expired, and a disk needed their space. Start the consumers or add disk space; delete the consumer group if it is abandoned.
 
       - alert: MessagesDeletedEarly
         expr: increase(rocketmq_storage_deleted_early_files_total[10m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is deleting unexpired messages because its disk is full"
-          description: With tiered storage only uploaded segments are deleted, and their messages stay readable. Delayed and half messages are not uploaded.
+          description: Consumers may miss messages. Let them catch up, or free disk space.
 
       - alert: MessagesRefused
         expr: rocketmq_storage_refusing_messages == 1

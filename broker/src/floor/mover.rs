@@ -148,8 +148,12 @@ impl Mover {
             let parts = Arc::clone(&self.parts);
             let is_over = move || {
                 let store = &parts.writer.store;
+                let floor = store.waiting_from();
+                if floor >= before {
+                    store.waiting_moved();
+                }
                 // A message that has failed meanwhile needs the next move.
-                store.waiting_from() >= before.min(parts.popped_from())
+                floor >= before.min(parts.popped_from())
             };
             if writer.runtime.blocking(is_over).await {
                 break;

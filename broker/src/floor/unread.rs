@@ -44,7 +44,7 @@ pub(crate) struct Unread {
     runtime: Runtime,
     /// Until when the first segment counts as held without another search.
     held_until: Mutex<Option<Instant>>,
-    /// When a filling disk last cost each reader messages.
+    /// When a crowded disk last cost each reader messages.
     losses: Mutex<BTreeMap<Reader, Instant>>,
 }
 
@@ -89,11 +89,30 @@ impl Unread {
         if self.config.get().is_slave() {
             return;
         }
-        let readers = self.readers_before(log, before);
+        self.note_losses(self.readers_before(log, before).into_keys());
+    }
+
+    /// Records and logs the readers that lose messages in the bucket, which the disk had no space to keep for them. `first_kept`
+    /// gives the new first offset of a queue in which messages expire.
+    pub(crate) fn will_expire(&self, log: &dyn LocalQueues, first_kept: impl Fn(&str, u32) -> Option<u64>) {
+        if !self.config.get().keeps_unread() {
+            return;
+        }
+        let loses = |((_, name), offsets): &(Reader, BTreeMap<u32, i64>)| {
+            let next = |queue: u32| offsets.get(&queue).map_or(0, |offset| unsigned(*offset));
+            let mut queues = 0..self.topics.get(name).map_or(0, |known| known.queues());
+            queues.any(|queue| first_kept(name, queue).is_some_and(|first| next(queue) < first))
+                && !self.outlives_in_bucket(log, name)
+        };
+        let readers: Vec<_> = self.subscriptions().into_iter().filter(loses).collect();
+        self.note_losses(readers.into_iter().map(|(reader, _)| reader));
+    }
+
+    fn note_losses(&self, readers: impl Iterator<Item = Reader>) {
         let now = self.runtime.now();
         let mut losses = self.losses.lock();
         losses.retain(|_, at| now < *at + LOSS_KEPT);
-        for reader in readers.into_keys() {
+        for reader in readers {
             if losses.len() >= LOSSES_MAX && !losses.contains_key(&reader) {
                 continue;
             }
@@ -169,13 +188,14 @@ impl Unread {
         light::is_light(group) || self.groups.get(group).is_some()
     }
 
-    /// The first unread position of each lite group, under its parent topic. Its offsets are in a table of their own.
+    /// The first unread position of each lite group, under its parent topic. Its offsets are in a table of their own. A group
+    /// begins a lite topic at its first message, so that is unread before the group subscribes.
     fn of_lite_groups(&self, log: &dyn LocalQueues) -> BTreeMap<Reader, u64> {
-        let mut by_parent = BTreeMap::<String, Vec<(String, bool, u64)>>::new();
+        let mut by_parent = BTreeMap::<String, Vec<(String, u64)>>::new();
         for group in self.groups.read().iter() {
             if let Some(lite) = group.lite() {
                 let name = group.config.group_name.as_str().to_owned();
-                by_parent.entry(lite.parent.clone()).or_default().push((name, lite.is_wildcard, u64::MAX));
+                by_parent.entry(lite.parent.clone()).or_default().push((name, u64::MAX));
             }
         }
         if by_parent.is_empty() {
@@ -184,20 +204,20 @@ impl Unread {
         let queues = log.light_queues();
         for (name, queue) in queues.iter() {
             let Some((parent, lite_topic)) = light::lite_topic_of(name) else { continue };
-            for (group, is_wildcard, first) in by_parent.get_mut(parent).into_iter().flatten() {
+            for (group, first) in by_parent.get_mut(parent).into_iter().flatten() {
                 if queue.begins_at >= *first {
                     continue;
                 }
                 let session = self.lite.table.session(group, lite_topic, Some(queue));
                 let offset = session.offset.unwrap_or(0);
-                if (*is_wildcard || session.is_read()) && offset < queue.end {
+                if offset < queue.end {
                     *first = log.position_from(name, 0, offset).min(*first);
                 }
             }
         }
         let mut firsts = BTreeMap::new();
         for (parent, groups) in by_parent {
-            firsts.extend(groups.into_iter().map(|(group, _, first)| ((group, parent.clone()), first)));
+            firsts.extend(groups.into_iter().map(|(group, first)| ((group, parent.clone()), first)));
         }
         firsts
     }
@@ -214,13 +234,13 @@ impl Unread {
 
 fn log_loss((group, name): &Reader) {
     if group == DEAD_LETTERS_GROUP {
-        tracing::error!(
-            "a disk is above diskMaxUsedSpaceRatio: deleting expired dead letters of {name} that are still open. Resend or \
+        tracing::warn!(
+            "a disk is nearly full: deleting expired dead letters of {name} that are still open. Resend or \
              dismiss the others with mqadmin deadLetters, or add disk space"
         );
     } else {
-        tracing::error!(
-            "a disk is above diskMaxUsedSpaceRatio: deleting expired messages of {name} that the consumer group {group} has not \
+        tracing::warn!(
+            "a disk is nearly full: deleting expired messages of {name} that the consumer group {group} has not \
              read. Start its consumers or add disk space; delete the group if it is abandoned"
         );
     }

@@ -208,6 +208,7 @@ fn tiered_parts(parts: &BrokerParts) -> TieredParts {
         log: Arc::clone(&parts.log),
         writer: Arc::clone(&parts.writer),
         topics: Arc::clone(&parts.topics),
+        floor: Arc::clone(&parts.floor),
         saved,
         replicas: OtherReplicas::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
         own_address: parts.identity.address.to_string(),

@@ -57,12 +57,19 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
         "bytes of expired commit log files that may stay for unread messages",
         parts.store.spared_bytes() as f64,
     )?;
+    // A slave's deletion costs no consumer a message.
+    let is_at_risk = parts.store.is_unread_at_risk() && !parts.config.get().is_slave();
+    one(
+        "rocketmq_storage_unread_at_risk",
+        "1 while unread messages expire soon, and the disk will soon need their space",
+        f64::from(u8::from(is_at_risk)),
+    )?;
     let losses = parts.floor.unread.recent_losses().into_iter().map(|((group, topic), ago)| {
         (labels(&[("consumer_group", &group), ("topic", &topic)]), ago.as_secs_f64())
     });
     page.gauge(
         "rocketmq_consumer_unread_expired_age_seconds",
-        "time since a filling disk last cost the consumer group unread messages; shown for a day",
+        "time since a nearly full disk last cost the consumer group unread messages; shown for a day",
         losses.collect(),
     )?;
     let help = "commit log files deleted before they expired because the disk was full";

@@ -1,7 +1,7 @@
 //! The leader's retention in the object store.
 //!
-//! Always true: nothing expires that the local log still has, and an object leaves the catalog only after a catalog that names it was
-//! saved for the grace period.
+//! Always true: nothing expires that the local log still has, or would have on a disk that had never been crowded. An object leaves
+//! the catalog only after a catalog that names it was saved for the grace period.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +10,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use tiered::grace::{self, Garbage};
-use tiered::{Catalog, CatalogChange, Edit, Manifest, Object, Review, TieredError};
+use tiered::{Catalog, CatalogChange, Edit, Manifest, Object, QueueSpans, Review, Terms, TieredError};
 use tokio::time::Instant;
 
 use super::error::UploadError;
 use super::leader::Leader;
+use crate::request::signed;
 
+const HOUR_MS: u64 = 3_600_000;
 /// A new leader's first review, and that after a failed one, comes after this time at the latest.
 const REVIEW_SOON: Duration = Duration::from_secs(60);
 /// A saved catalog serves the removals of so long.
@@ -48,13 +50,10 @@ impl Leader {
             self.reviewed = Instant::now();
             self.begin_collection().await?;
         }
-        let (service, catalog) = (Arc::clone(&self.service), self.service.reader().catalog().clone());
+        let catalog = self.service.reader().catalog().clone();
         let mut review = match self.review.take() {
             Some(review) if !review.has_ended() => review,
-            previous => {
-                let before = service.parts.store.commit_log_min().min(catalog.end);
-                Review::new(service.terms(self.retention(), before, self.time().0), previous.as_ref())
-            }
+            previous => Review::new(self.terms_beside_disk(catalog.end).await?, previous.as_ref()),
         };
         let stepped = self.review_some(&mut review, &catalog).await;
         self.is_reviewing = stepped.is_ok() && !review.has_ended();
@@ -62,9 +61,30 @@ impl Leader {
         stepped.and(unreadable.map_or(Ok(()), |error| Err(error.into())))
     }
 
+    /// What a review of the objects before `end` goes by. A crowded disk deletes its copies early, which must shorten no message's life.
+    async fn terms_beside_disk(&self, end: u64) -> Result<Terms, UploadError> {
+        let (store, feature) = (Arc::clone(&self.parts().store), &self.parts().feature);
+        let before = feature.runtime.blocking(move || store.unexpiring_from()).await?.min(end);
+        let mut terms = self.service.terms(self.retention(), before, self.time().0);
+        let local_ms = signed(feature.config.get().store.file_reserved.0.saturating_mul(HOUR_MS));
+        terms.kept_ms.values_mut().for_each(|kept_ms| *kept_ms = local_ms.max(*kept_ms));
+        Ok(terms)
+    }
+
+    /// Reports the unread messages before these new beginnings of queues.
+    async fn tell_unread(&self, queues: QueueSpans) {
+        let (store, floor) = (Arc::clone(&self.parts().store), Arc::clone(&self.parts().floor));
+        let first_kept = move |topic: &str, queue: u32| Some(queues.get(topic)?.get(&queue)?.min);
+        let tell = move || floor.unread.will_expire(store.local_queues(), first_kept);
+        self.parts().feature.runtime.blocking(tell).await;
+    }
+
     async fn review_some(&mut self, review: &mut Review, catalog: &Catalog) -> Result<(), UploadError> {
         let (mut expiry, at) = (review.step(self.service.objects()?, catalog).await?, catalog.revision);
         let queues = std::mem::take(&mut expiry.queues);
+        if !queues.is_empty() {
+            self.tell_unread(queues.clone()).await;
+        }
         self.change_spans(queues, |queues| CatalogChange::Expire { at, queues }).await?;
         if !expiry.removed.is_empty() {
             self.begin_grace(&expiry.removed).await?;

@@ -15,6 +15,7 @@ use super::error::UploadError;
 use super::feature::{TieredFeature, finished_end};
 use super::table::TABLE;
 use super::uploads::{self, Running};
+use crate::floor::Floor;
 use crate::log::{BrokerLog, Leadership};
 use crate::message::MessageWriter;
 use crate::request::{Access, Answer, OtherReplicas, Request, Row, Run, header_fields, success};
@@ -39,6 +40,7 @@ pub(crate) struct TieredParts {
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) writer: Arc<MessageWriter>,
     pub(crate) topics: Arc<TopicTable>,
+    pub(crate) floor: Arc<Floor>,
     /// The tables that a manifest has.
     pub(crate) saved: Vec<Arc<dyn Table>>,
     pub(crate) replicas: OtherReplicas,

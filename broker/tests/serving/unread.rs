@@ -227,11 +227,11 @@ async fn a_raft_group_keeps_unread_messages_across_leaders_until_the_default_is_
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_follower_above_the_ratio_lets_unread_messages_expire_before_its_disk_is_full() {
+async fn one_crowded_follower_gets_the_unread_segment_that_it_needs_and_no_other() {
     let trio = group_after_a_weekend().await;
     fill_disk(&trio, (trio.leader().await + 1) % 3, 80);
     pass(40).await;
-    assert_eq!(first_offsets(&trio), [15; 3]);
+    assert_eq!(first_offsets(&trio), [10; 3]);
     assert_eq!(names(&disk_facts(&trio.client(trio.leader().await)).await.lost_by), ["G TopicA"]);
     trio.stop().await;
 }

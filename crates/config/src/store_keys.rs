@@ -78,13 +78,13 @@ daemon::settings! {
         /// Semicolon-separated hours of the day at which expired commit log files are deleted.
         delete_when: String = String::from("04"), "deleteWhen", important, live;
         /// Retention time of commit log files, in hours. With a plus sign, as in the default, expired files stay
-        /// while they have unread messages or open dead letters and the disk is under diskMaxUsedSpaceRatio. Without
+        /// while they have unread messages or open dead letters and the disk has space. Without
         /// the sign, they are deleted whether or not they were read.
         file_reserved: Hours = Hours(72), "fileReservedTime" in 0..=876_000, important, live;
-        /// Disk usage above which expired files are deleted without waiting for deleteWhen or for consumers, in percent.
+        /// Disk usage above which expired files are deleted without waiting for deleteWhen, in percent.
         disk_used_max: u32 = 75, "diskMaxUsedSpaceRatio" in 0..=100, live;
         /// Disk usage above which the oldest files are deleted before they expire, in percent. Requires
-        /// cleanFileForciblyEnable.
+        /// cleanFileForciblyEnable. Expired files with unread messages, and uploaded files, are always deleted to stay below it.
         disk_clean_forcibly: u32 = 85, "diskSpaceCleanForciblyRatio" in 30..=99;
         /// Disk usage above which sends are rejected, in percent.
         disk_warning: u32 = 90, "diskSpaceWarningLevelRatio" in 35..=99;

@@ -184,11 +184,11 @@ facts! {
         corrupt_at: Option<u64>,
         /// What a shorter retention could delete. It is computed only while a disk is filling.
         consumed: Option<Consumed>,
-        /// Whether unread messages outlive their expiry now: no fixed retention is set, and the disk is not filling.
+        /// Whether unread messages outlive their expiry now: no fixed retention is set, and the disk has space for them.
         keeps_unread: bool,
         /// The readers that keep expired segments, the oldest first. Only a leader or master reports them.
         held_by: Vec<Unread>,
-        /// The readers whose unread messages were deleted for a filling disk in the last day.
+        /// The readers whose unread messages were deleted for a crowded disk in the last day.
         lost_by: Vec<Unread>,
     }
 

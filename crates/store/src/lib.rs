@@ -34,6 +34,7 @@ pub use hooks::{Arrival, ArrivalListener, Fatal, Hooks, LightArrival, NoListener
 pub use index::KeyWindow;
 pub use light::{LightEnds, LightQueue, LightQueues, Shards, light_expiry_body};
 pub use maintenance::disk_usage::{DiskLevel, DiskUsage};
+pub use maintenance::expiry::Expiry;
 pub use maintenance::moment::Moment;
 pub use maintenance::periodic::pressure::DiskPressure;
 pub use maintenance::retention::RetentionConfig;

@@ -9,13 +9,14 @@ pub trait UnreadMessages: Send + Sync + 'static {
     /// A position in the first segment with such a message; `u64::MAX` without any, and 0 while that is not known.
     fn first_position(&self, log: &dyn LocalQueues) -> u64;
 
-    /// Reports that the log before this position is about to be deleted for a filling disk, with its unread messages.
+    /// Reports that the log before this position is about to be deleted for a crowded disk, with its unread messages.
     fn will_delete(&self, log: &dyn LocalQueues, before: u64);
 }
 
-/// The queues of the log on this disk, whatever tiered storage has of them.
+/// The queues of the log on this disk.
 pub trait LocalQueues {
-    /// The position of a queue's first message from this offset on; `u64::MAX` without any, and 0 if the queue cannot be read now.
+    /// The position of a queue's first message from this offset on; `u64::MAX` without any. It is 0 if the queue cannot
+    /// be read now, or if only tiered storage has that message.
     fn position_from(&self, topic: &str, queue_id: u32, queue_offset: u64) -> u64;
 
     /// The end of the log's first segment.

@@ -161,7 +161,8 @@ pub(super) fn disk(parts: &BrokerParts) -> Result<Disk, BrokerError> {
     let full_follower = parts.full_follower();
     let usage = parts.store.disk_usage()?;
     let is_filling = usage.is_filling() || full_follower.is_some();
-    let keeps_unread = parts.config.get().keeps_unread() && !is_filling;
+    let keeps_unread = parts.config.get().keeps_unread();
+    let has_space = usage.uncrowded_bytes >= parts.store.segment_bytes() && full_follower.is_none();
     let lost_by = parts.floor.unread.recent_losses().into_iter().map(|((group, topic), ago)| Unread {
         group,
         topic,
@@ -173,7 +174,7 @@ pub(super) fn disk(parts: &BrokerParts) -> Result<Disk, BrokerError> {
         log_percent: (log_bytes * 100).checked_div(figures.disk_used + figures.disk_available),
         full_follower: full_follower.map(|node| format!("n{node}")),
         consumed: is_filling.then(|| consumed(parts)),
-        keeps_unread,
+        keeps_unread: keeps_unread && has_space,
         held_by: if keeps_unread && parts.log.is_leader() { held_by(parts) } else { Vec::new() },
         lost_by: lost_by.collect(),
         corrupt_at: parts.store.last_corrupt_position(),

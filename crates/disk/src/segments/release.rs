@@ -76,6 +76,14 @@ impl Segments {
         }
     }
 
+    /// Where the log starts, and at most how many bytes of dropped segments have yet to be released. Waits for a running drop, so
+    /// that the two fit each other.
+    pub fn start_and_unreleased(&self) -> (u64, u64) {
+        let _naming = self.naming.lock();
+        let waiting = self.dropped.lock().as_ref().map_or(0, |dropped| dropped.waiting.len());
+        (self.start(), waiting as u64 * self.segment_bytes)
+    }
+
     fn take_first_before(&self, position: u64) -> Option<(u64, Arc<Segment>)> {
         let mut kept = self.kept.write();
         let start = kept.start;

@@ -67,7 +67,7 @@ impl StoreState {
             batch.finish()?;
             batch.queues().iter().for_each(|queue| extended(queue));
             *end = last;
-            self.applied.store(end.position, Ordering::Release);
+            self.set_applied(end.position);
             batch.notify_arrivals();
             Ok::<(), StoreError>(())
         };
@@ -127,7 +127,7 @@ impl StoreState {
         batch.finish()?;
         *end = last;
         self.written.fetch_max(end.position, Ordering::AcqRel);
-        self.applied.store(end.position, Ordering::Release);
+        self.set_applied(end.position);
         batch.notify_arrivals();
         self.hooks.listener.settled();
         self.page_checksums.add(position, bytes);
@@ -140,6 +140,6 @@ impl StoreState {
         self.is_of_group.store(true, Ordering::Release);
         end.position = end.position.max(position);
         self.written.fetch_max(position, Ordering::AcqRel);
-        self.applied.store(end.position, Ordering::Release);
+        self.set_applied(end.position);
     }
 }

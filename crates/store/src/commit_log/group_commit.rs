@@ -7,7 +7,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -216,7 +215,7 @@ impl StoreState {
         }
         self.light.extend(&mut batch.light)?;
         *end = self.end_behind(end, &batch.end);
-        self.applied.store(end.position, Ordering::Release);
+        self.set_applied(end.position);
         let mut units = batch.units.as_slice();
         for put in &batch.puts {
             let (own, rest) = units.split_at(put.units);

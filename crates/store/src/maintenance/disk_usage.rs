@@ -3,6 +3,9 @@
 //! The log grows by whole segments, so a small disk runs out long before its percentages say so. Always true: as the room shrinks,
 //! retention deletes first, then sends stop, and then deliveries. The rest takes the waiting messages of one segment. Moving them and
 //! deleting that segment gives back at least as much, so a full disk can free itself.
+//!
+//! Before all that, a disk is *crowded*: its next segment would make it short of space. Unread messages that have expired, and the
+//! copies of uploaded segments, stay only until then.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -19,6 +22,10 @@ use crate::waiting::Admission;
 const AMPLE_SEGMENTS: u64 = 3;
 /// With fewer free segments, `diskSpaceWarningLevelRatio` holds between two checks too.
 const LAST_SEGMENTS: u64 = 4;
+/// A disk counts as crowded so many percentage points early, because other files grow between two checks.
+const MARGIN_PERCENT: u8 = 1;
+/// A disk is nearly crowded while less than this part (1/5) of it is left until then.
+const NEAR_PART: u64 = 5;
 /// The size of a queue is estimated from so many of its messages.
 const SAMPLES: u64 = 61;
 
@@ -33,6 +40,8 @@ pub(crate) struct Measurement {
     unwritten: u64,
     /// The most bytes that wait in one segment. They are estimated only if the room is scarce.
     waiting: u64,
+    /// The bytes of the segments that retention deletes as soon as the disk is crowded.
+    dispensable: u64,
     /// Whether the log ends in its first segment, which no move can clear.
     is_in_first: bool,
 }
@@ -41,6 +50,19 @@ impl Measurement {
     /// Whether few segments fit. That says nothing about a file system without a size.
     fn is_scarce(&self) -> bool {
         self.log.total > 0 && self.log.available < AMPLE_SEGMENTS * self.segment_bytes
+    }
+
+    /// How much room the log needs beside that of a send, so that retention has time. A move takes further checks.
+    fn head_start(&self) -> u64 {
+        self.segment_bytes / if self.waiting == 0 { 10 } else { 4 }
+    }
+
+    /// The free bytes that the log's disk must have, so that it is not short of space when the log has entered another segment.
+    fn wanted_free(&self, limit_percent: u8) -> u64 {
+        let capacity = self.log.used + self.log.available;
+        let above_limit = capacity - capacity / 100 * u64::from(limit_percent);
+        let room = self.waiting + Admission::Send.room_left(self.segment_bytes) + self.head_start();
+        (above_limit + self.segment_bytes).max(room.next_multiple_of(self.segment_bytes) + self.waiting / 2)
     }
 
     /// How far the log can grow when other files have taken so many bytes more.
@@ -67,11 +89,19 @@ pub enum DiskLevel {
 pub struct DiskUsage {
     /// The usage of the fuller one of the file systems of log and queues.
     pub used_percent: f64,
+    /// The usage without the segments that retention is about to delete for it. They make no disk short of space.
+    lasting_percent: f64,
     /// The usages at which the levels begin. A disk that leaves the log too little room is just above both.
     filling_percent: u8,
     limit_percent: u8,
     /// The bytes that have to be deleted until the disk is no longer over its limit.
     pub excess_bytes: u64,
+    /// The bytes that have to be deleted until the disk is no longer crowded.
+    pub crowding_bytes: u64,
+    /// The bytes that can be written before the disk is crowded.
+    pub uncrowded_bytes: u64,
+    /// The disk is nearly crowded with fewer of those bytes than this.
+    pub(super) near_bytes: u64,
     /// The bytes that can be written before the disk is short of space.
     pub spare_bytes: u64,
     /// The bytes by which the log can grow until no further segment fits.
@@ -86,7 +116,7 @@ pub struct DiskUsage {
 
 impl DiskUsage {
     pub(crate) fn of(disk: &Measurement, config: &RetentionConfig) -> Self {
-        let Measurement { log, queues, segment_bytes, unwritten, waiting, is_in_first } = *disk;
+        let Measurement { log, queues, segment_bytes, unwritten, waiting, dispensable, is_in_first } = *disk;
         let fuller = if queues.used_ratio() > log.used_ratio() { queues } else { log };
         let used_percent = fuller.used_ratio() * 100.0;
         let refused_percent = f64::from(config.used_percent_refused);
@@ -96,43 +126,58 @@ impl DiskUsage {
         // The timers' files grow after a send, and must not take the space of a segment that was counted.
         let room_for_sends = room(waiting / 2);
         let left_by_sends = Admission::Send.room_left(segment_bytes);
-        // Retention begins as late as still leaves it time before sends stop. A move takes further checks.
-        let head_start = segment_bytes / if waiting == 0 { 10 } else { 4 };
-        let is_running_out = room_for_sends < left_by_sends + head_start;
+        // Retention begins as late as still leaves it time before sends stop.
+        let is_running_out = room_for_sends < left_by_sends + disk.head_start();
         let percent_max =
             if is_running_out { (used_percent.ceil() as u8).saturating_sub(1) } else { u8::MAX };
         let limit_percent = config.used_percent_forced.min(percent_max);
 
         let short_percent = limit_percent.min(config.used_percent_refused);
-        let is_in_last_segments =
-            log.used_ratio() * 100.0 > refused_percent && log.available < LAST_SEGMENTS * segment_bytes;
         // The segment that a move has begun may alone exceed the limit of a small disk.
         let written = fuller.used.saturating_sub(unwritten) as f64;
         let written_max = (fuller.used + fuller.available) as f64 * refused_percent.midpoint(100.0) / 100.0;
+        let takes_deliveries = written <= written_max
+            && (is_in_first || room(0) >= Admission::Delivery.room_left(segment_bytes));
+
+        // A disk that has become too full for deliveries does not count on retention any more.
+        let lasting_percent = |space: Space| {
+            let freed = if takes_deliveries { dispensable.min(space.used) } else { 0 };
+            Space { used: space.used - freed, available: space.available + freed, ..space }.used_ratio()
+                * 100.0
+        };
+        let is_in_last_segments =
+            lasting_percent(log) > refused_percent && log.available < LAST_SEGMENTS * segment_bytes;
+        let crowded_percent =
+            config.used_percent_forced.min(config.used_percent_refused).saturating_sub(MARGIN_PERCENT);
+        let wanted_free = disk.wanted_free(crowded_percent);
+        let crowding_bytes = wanted_free.saturating_sub(log.available).max(queues.above(crowded_percent));
         Self {
             used_percent,
+            lasting_percent: lasting_percent(fuller),
             filling_percent: config.used_percent_max.min(percent_max),
             limit_percent,
             excess_bytes: fuller.above(limit_percent),
+            crowding_bytes,
+            uncrowded_bytes: if crowding_bytes == 0 { log.available - wanted_free } else { 0 },
+            near_bytes: (log.used + log.available) / NEAR_PART + segment_bytes,
             spare_bytes: ((log.used + log.available) / 100 * u64::from(short_percent))
                 .saturating_sub(log.used),
             log_room: disk.log_room(0),
-            takes_sends: used_percent <= refused_percent,
+            takes_sends: lasting_percent(fuller) <= refused_percent,
             takes_sends_beside_waiting: room_for_sends >= left_by_sends && !is_in_last_segments,
-            takes_deliveries: written <= written_max
-                && (is_in_first || room(0) >= Admission::Delivery.room_left(segment_bytes)),
+            takes_deliveries,
         }
     }
 
     /// The level of this disk.
     pub fn level(&self) -> DiskLevel {
-        self.level_at(self.used_percent)
+        self.level_with(0.0)
     }
 
     /// The level to report after `reported`. It falls only two points below its limit: usage that stays near a limit would
     /// otherwise cross it all day.
     pub fn level_after(&self, reported: DiskLevel) -> DiskLevel {
-        self.level().max(self.level_at(self.used_percent + 2.0).min(reported))
+        self.level().max(self.level_with(2.0).min(reported))
     }
 
     /// Whether the disk is so full that messages are deleted early or refused.
@@ -140,15 +185,16 @@ impl DiskUsage {
         self.level() == DiskLevel::OverLimit || !self.takes_sends
     }
 
-    /// Whether the disk has passed any of its limits, so that unread messages no longer outlive their expiry.
+    /// Whether the disk has passed any of its limits.
     pub fn is_filling(&self) -> bool {
         self.level() > DiskLevel::Normal || self.is_short()
     }
 
-    fn level_at(&self, used_percent: f64) -> DiskLevel {
-        if used_percent > f64::from(self.limit_percent) {
+    /// The level at a usage that is so many percentage points higher.
+    fn level_with(&self, points: f64) -> DiskLevel {
+        if self.lasting_percent + points > f64::from(self.limit_percent) {
             DiskLevel::OverLimit
-        } else if used_percent > f64::from(self.filling_percent) {
+        } else if self.used_percent + points > f64::from(self.filling_percent) {
             DiskLevel::Filling
         } else {
             DiskLevel::Normal
@@ -171,9 +217,24 @@ impl Maintenance {
         self.disk_usage()
     }
 
+    /// The position before which the log has to go for the disk to be crowded no longer; 0 if it is not.
+    pub(super) fn crowded_before(&self, usage: &DiskUsage) -> Result<u64, StoreError> {
+        if usage.crowding_bytes == 0 {
+            return Ok(0);
+        }
+        // In this order, a deletion that runs meanwhile makes the need too small, and never too large.
+        let (start, unreleased) = self.state.segments.start_and_unreleased();
+        Ok(match self.disk_usage()?.crowding_bytes.saturating_sub(unreleased) {
+            0 => 0,
+            bytes => start + bytes.next_multiple_of(self.state.segments.segment_bytes()),
+        })
+    }
+
     /// If the disk is so full that messages would be deleted early or refused, deleted segments give all their space back now.
     pub(super) fn release_if_short(&self) -> Result<(), StoreError> {
-        if self.disk_usage()?.is_short() {
+        let disk = Measurement { dispensable: 0, ..self.measure()? };
+        let is_short = DiskUsage::of(&disk, &self.state.retention.read()).is_short();
+        if is_short {
             self.state.segments.release_now();
         }
         Ok(())
@@ -188,6 +249,7 @@ impl Maintenance {
             segment_bytes,
             unwritten: state.segments.end().saturating_sub(state.written()),
             waiting: 0,
+            dispensable: if state.held_back().is_some() { 0 } else { state.dispensable_bytes() },
             is_in_first: state.written() <= state.segments.start() + segment_bytes,
         };
         if disk.is_scarce() {
@@ -217,7 +279,15 @@ pub(super) mod tests {
 
     fn measured(used: u64, total: u64) -> Measurement {
         let log = Space { total, available: total - used, used };
-        Measurement { log, queues: log, segment_bytes: 100, unwritten: 0, waiting: 0, is_in_first: false }
+        Measurement {
+            log,
+            queues: log,
+            segment_bytes: 100,
+            unwritten: 0,
+            waiting: 0,
+            dispensable: 0,
+            is_in_first: false,
+        }
     }
 
     /// A large disk with the default limits.
@@ -251,6 +321,39 @@ pub(super) mod tests {
                 DiskUsage::of(&Measurement { unwritten, ..measured(200, 290) }, &RetentionConfig::default());
             assert_eq!((usage.level(), usage.takes_sends_beside_waiting, usage.takes_deliveries), expected);
             assert_eq!(usage.log_room, unwritten);
+        }
+    }
+
+    #[test]
+    fn a_disk_is_crowded_when_its_next_segment_would_come_within_a_point_of_its_limit() {
+        for (disk, crowding_bytes) in [
+            (measured(770_000, 1_000_000), 0),
+            (measured(839_900, 1_000_000), 0),
+            (measured(840_000, 1_000_000), 100),
+            (measured(300, 500), 0),
+            (measured(400, 500), 80),
+            (Measurement { waiting: 20, ..measured(300, 500) }, 0),
+        ] {
+            let usage = DiskUsage::of(&disk, &RetentionConfig::default());
+            assert_eq!((usage.crowding_bytes, usage.is_short()), (crowding_bytes, false), "{disk:?}");
+        }
+        // A disk that has no room to move its waiting messages is short of space too.
+        let disk = Measurement { waiting: 60, ..measured(300, 500) };
+        let usage = DiskUsage::of(&disk, &RetentionConfig::default());
+        assert_eq!((usage.crowding_bytes, usage.is_short()), (30, true));
+    }
+
+    #[test]
+    fn segments_that_are_about_to_go_make_no_disk_short_while_it_takes_deliveries() {
+        for (used, dispensable, expected) in [
+            (920_000, 100_000, (Filling, true)),
+            (920_000, 30_000, (OverLimit, true)),
+            (920_000, 10_000, (OverLimit, false)),
+            (960_000, 500_000, (OverLimit, false)),
+        ] {
+            let disk = Measurement { dispensable, ..measured(used, 1_000_000) };
+            let usage = DiskUsage::of(&disk, &RetentionConfig::default());
+            assert_eq!((usage.level(), usage.takes_sends), expected, "{disk:?}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! The floor that waiting messages set for retention, and the bound that unread messages set for expiry.
 //!
-//! Always true: no decision deletes the segment of a waiting message, however full the disk is. Unread messages hold nothing on a
-//! disk that is filling, and no waiting message moves out of a segment that they hold.
+//! Always true: no decision deletes the segment of a waiting message, however full the disk is. Unread messages hold nothing that
+//! a disk needs, and no waiting message moves out of a segment that they hold while the disk has space.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use disk::{Bug, Segments, planted};
 use protocol::light::is_light;
 
+use super::periodic::pressure::expired_before;
 use super::retention::{RetentionConfig, RetentionDecision, RetentionView, decide};
 use crate::consume_queue::ConsumeQueue;
 use crate::error::StoreError;
@@ -39,40 +40,67 @@ impl StoreState {
         Some(self.held_back_before.load(Relaxed)).filter(|before| *before > 0)
     }
 
-    /// A position in the first segment with an unread message; `u64::MAX` without any.
+    /// The first segment with an unread message; `u64::MAX` without any. It is before the log if only tiered storage has that message.
     pub(crate) fn unconsumed_from(&self) -> u64 {
-        self.hooks.unread.as_ref().map_or(u64::MAX, |unread| unread.first_position(self))
+        match self.hooks.unread.as_ref().map_or(u64::MAX, |unread| unread.first_position(self)) {
+            u64::MAX => u64::MAX,
+            position => self.segments.segment_start(position),
+        }
     }
 
-    /// Reports the unread messages that a deletion for a filling disk is about to take.
+    /// Reports the unread messages that a deletion for a crowded disk is about to take.
     pub(crate) fn tell_unconsumed_before(&self, position: u64) {
-        if let Some(unread) = &self.hooks.unread {
+        // Uploaded messages stay readable until they expire.
+        let position = if self.is_tiered() { expired_before(self, position) } else { position };
+        if let Some(unread) = self.hooks.unread.as_ref().filter(|_| position > 0) {
             unread.will_delete(self, position);
         }
     }
 
-    /// Decides what retention deletes below the floor, and below the first unread message if it `spares_unread`. The floor is read
-    /// after `view.keep_from`, so a message that begins to wait meanwhile lies behind both.
+    /// Tiered storage has the segments before this position; 0 without it.
+    pub(crate) fn uploaded_before(&self) -> u64 {
+        let keep_from = self.hooks.remote.as_ref().map(|remote| remote.keep_from());
+        keep_from.filter(|from| *from != u64::MAX).unwrap_or(0)
+    }
+
+    /// The bytes of the segments that stay only while the disk is not crowded.
+    pub(crate) fn dispensable_bytes(&self) -> u64 {
+        self.spared_before.load(Relaxed).max(self.uploaded_before()).saturating_sub(self.segments.start())
+    }
+
+    /// Decides what retention deletes below the floor, and fills in `view.unread_from` for that. The floor is read after
+    /// `view.keep_from`, so a message that begins to wait meanwhile lies after both.
     pub(super) fn decide_below_floor(
         &self,
         config: &RetentionConfig,
-        mut view: RetentionView<'_>,
-        spares_unread: bool,
+        view: &mut RetentionView<'_>,
     ) -> RetentionDecision {
-        let all_passes = RetentionConfig { segments_per_pass: usize::MAX, ..config.clone() };
-        let reach_of = |view: RetentionView<'_>| {
-            let reach = decide(&all_passes, RetentionView { excess_bytes: u64::MAX, asked: true, ..view });
-            reach.delete_before.unwrap_or(0)
-        };
-        self.spared_before.store(if spares_unread { reach_of(view) } else { 0 }, Relaxed);
-        if spares_unread && decide(config, view).delete_before.is_some() {
-            view.keep_from = view.keep_from.min(self.unconsumed_from());
+        if config.keeps_unread && decide(config, *view).delete_before.is_some() {
+            view.unread_from = self.unconsumed_from();
         }
-        self.retention_reach.store(reach_of(view), Relaxed);
-        let wanted = decide(config, view).delete_before;
+        let all_passes = RetentionConfig { segments_per_pass: usize::MAX, ..config.clone() };
+        let crowded_before = if view.crowded_before > 0 { u64::MAX } else { 0 };
+        let reach = decide(
+            &all_passes,
+            RetentionView { excess_bytes: u64::MAX, asked: true, crowded_before, ..*view },
+        );
+        self.retention_reach.store(reach.delete_before.unwrap_or(0), Relaxed);
+        let wanted = decide(config, *view).delete_before;
         let floor = wanted.map_or(u64::MAX, |_| self.waiting_from());
         self.held_back_before.store(wanted.filter(|before| floor < *before).unwrap_or(0), Relaxed);
-        decide(config, RetentionView { keep_from: view.keep_from.min(floor), ..view })
+        decide(config, RetentionView { keep_from: view.keep_from.min(floor), ..*view })
+    }
+
+    /// Whether a queue has messages from this offset on that have left this disk, and are in tiered storage.
+    fn is_only_uploaded(&self, topic: &str, queue_id: u32, queue_offset: u64) -> bool {
+        let Some(remote) = self.hooks.remote.as_ref().filter(|_| self.is_tiered()) else { return false };
+        let first_uploaded = if is_light(topic) {
+            let queue = self.light.get(topic).zip(remote.start());
+            queue.filter(|(queue, start)| queue.last_position >= *start).map(|(queue, _)| queue.first)
+        } else {
+            remote.min_offset(topic, queue_id)
+        };
+        first_uploaded.is_some_and(|first| first.max(queue_offset) < self.offsets(topic, queue_id).start)
     }
 }
 
@@ -90,6 +118,9 @@ impl LocalQueues for StoreState {
     }
 
     fn position_from(&self, topic: &str, queue_id: u32, queue_offset: u64) -> u64 {
+        if self.is_only_uploaded(topic, queue_id, queue_offset) {
+            return 0;
+        }
         let position = match self.queues.find(topic, queue_id) {
             Some(queue) => first_position(&self.segments, &queue, queue_offset),
             None if is_light(topic) => self.light_units(topic, queue_offset, 1).map(|found| {

@@ -1,6 +1,7 @@
 //! Background work: flushing consume queues, writing checkpoints, and retention.
 
 pub(crate) mod disk_usage;
+pub(crate) mod expiry;
 mod floor;
 pub(crate) mod moment;
 pub(crate) mod periodic;

@@ -7,6 +7,7 @@
 mod cleaning;
 mod closing;
 pub(crate) mod pressure;
+mod unread_risk;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use std::time::Instant;
 use disk::{GroupFlush, Space};
 use parking_lot::Mutex;
 
+use self::unread_risk::UnreadRisk;
 use super::moment::Moment;
 use super::retention::Shortage;
 use crate::commit_log::store_times::SetBacks;
@@ -71,6 +73,7 @@ pub(crate) struct Maintenance {
     rebuild: Mutex<Option<QueueRebuild>>,
     is_close_short: AtomicBool,
     shortage: Mutex<Shortage>,
+    unread_risk: Mutex<UnreadRisk>,
 }
 
 impl Maintenance {
@@ -88,6 +91,7 @@ impl Maintenance {
             stored: Mutex::new(stored),
             turn: AtomicUsize::new(0),
             rebuild: Mutex::default(),
+            unread_risk: Mutex::default(),
             is_close_short: AtomicBool::new(false),
         }
     }

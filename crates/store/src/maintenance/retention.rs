@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use super::disk_usage::{DiskLevel, DiskUsage};
+use super::expiry::Expiry;
 use crate::config::ConfigFault;
 
 /// A shortage continues for so many checks after a refusal of messages: the dip that it causes ends with it.
@@ -17,7 +18,7 @@ pub struct RetentionConfig {
     pub delete_when: Vec<u8>,
     /// `fileReservedTime`, 72: hours that a segment is kept after its last write.
     pub reserved_hours: u64,
-    /// Whether expired segments stay for their unread messages, up to `used_percent_max`: the user has set no fixed time.
+    /// Whether expired segments stay for their unread messages while the disk has space: the user has set no fixed time.
     pub keeps_unread: bool,
     /// `diskMaxUsedSpaceRatio`, 75 %: above, expired segments go at any hour.
     pub used_percent_max: u8,
@@ -71,6 +72,11 @@ impl RetentionConfig {
             faults.push(ConfigFault { key: "deleteFileBatchMax", value: 0, wanted: "at least 1" });
         }
         faults
+    }
+
+    /// `fileReservedTime` in ms.
+    pub(super) fn reserved_ms(&self) -> i64 {
+        i64::try_from(self.reserved_hours.saturating_mul(3_600_000)).unwrap_or(i64::MAX)
     }
 
     /// Whether a disk of this level loses segments that have not expired.
@@ -149,6 +155,18 @@ pub(crate) struct RetentionView<'a> {
     pub segments: &'a [(u64, i64)],
     /// Bytes from here on must stay, whatever happens: they are not confirmed, or a reader needs them.
     pub keep_from: u64,
+    /// See [`Expiry`] for these three.
+    pub unread_from: u64,
+    pub uploaded_before: u64,
+    pub crowded_before: u64,
+}
+
+impl RetentionView<'_> {
+    /// The end of the expired segments; 0 without any.
+    pub(super) fn expired_before(&self, config: &RetentionConfig) -> u64 {
+        let is_expired = |pair: &&[(u64, i64)]| self.now >= pair[0].1.saturating_add(config.reserved_ms());
+        self.segments.windows(2).take_while(is_expired).last().map_or(0, |pair| pair[1].0)
+    }
 }
 
 /// The decision.
@@ -163,28 +181,29 @@ pub(crate) struct RetentionDecision {
 /// Decides which segments are deleted.
 pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> RetentionDecision {
     let forced = config.deletes_early(view.level);
-    let due = view.asked || view.level > DiskLevel::Normal || config.delete_when.contains(&view.hour);
-    if !due {
-        return RetentionDecision { delete_before: None, early: 0 };
-    }
-    let reserved = i64::try_from(config.reserved_hours.saturating_mul(3_600_000)).unwrap_or(i64::MAX);
     let first = view.segments.first().map_or(0, |segment| segment.0);
-    let is_expired = |pair: &[(u64, i64)]| view.now >= pair[0].1.saturating_add(reserved);
+    let ends = || view.segments.iter().skip(1).map(|segment| segment.0);
+    let pass_end = ends().take(config.segments_per_pass).next_back().unwrap_or(0);
     // Another store on a full disk would delete unexpired segments before the next pass. An operator may restore a longer
     // retention before it.
-    let expired =
-        view.segments.windows(2).take_while(|pair| (forced || view.asked) && is_expired(pair)).count();
-    let gone = view.segments.windows(2).take(config.segments_per_pass.max(expired)).take_while(|pair| {
-        // Segments that have not expired are deleted only as far as the disk needs it; RocketMQ deletes a whole batch.
-        let needed = forced && pair[0].0 - first < view.excess_bytes;
-        (needed || is_expired(pair)) && pair[1].0 <= view.keep_from
-    });
-    let (mut delete_before, mut early) = (None, 0);
-    for pair in gone {
-        delete_before = Some(pair[1].0);
-        early += usize::from(!is_expired(pair));
+    let batch_end = if forced || view.asked { u64::MAX } else { pass_end.max(view.crowded_before) };
+    let expired_before = view.expired_before(config);
+    let expiry = Expiry {
+        expired_before: expired_before.min(batch_end),
+        is_due: view.asked || view.level > DiskLevel::Normal || config.delete_when.contains(&view.hour),
+        unread_from: view.unread_from,
+        uploaded_before: view.uploaded_before,
+        crowded_before: view.crowded_before,
+    };
+    // Segments that have not expired are deleted only as far as the disk needs it; RocketMQ deletes a whole batch.
+    let excess_end = ends().find(|end| end - first >= view.excess_bytes).unwrap_or(u64::MAX);
+    let forced_before = if forced && view.excess_bytes > 0 { excess_end.min(pass_end) } else { 0 };
+    let before = expiry.delete_before().max(forced_before).min(view.keep_from);
+    let gone = || ends().take_while(|end| *end <= before);
+    RetentionDecision {
+        delete_before: gone().last(),
+        early: gone().filter(|end| *end > expired_before).count(),
     }
-    RetentionDecision { delete_before, early }
 }
 
 #[cfg(test)]
@@ -194,6 +213,18 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
     const NOW: i64 = 1_000 * HOUR;
+    const VIEW: RetentionView<'_> = RetentionView {
+        now: NOW,
+        hour: 9,
+        level: DiskLevel::Normal,
+        excess_bytes: 0,
+        asked: false,
+        segments: &[],
+        keep_from: u64::MAX,
+        unread_from: u64::MAX,
+        uploaded_before: 0,
+        crowded_before: 0,
+    };
 
     /// Segments of 100 bytes with these ages in hours.
     fn segments(ages: &[i64]) -> Vec<(u64, i64)> {
@@ -203,13 +234,12 @@ mod tests {
     fn decided(ages: &[i64], hour: u8, used_ratio: f64) -> (Option<u64>, bool) {
         let segments = segments(ages);
         let view = RetentionView {
-            now: NOW,
             hour,
             level: usage(used_ratio).level(),
             excess_bytes: u64::MAX,
             asked: false,
             segments: &segments,
-            keep_from: u64::MAX,
+            ..VIEW
         };
         let decision = decide(&RetentionConfig::default(), view);
         (decision.delete_before, usage(used_ratio).takes_sends)
@@ -298,16 +328,23 @@ mod tests {
     }
 
     #[test]
+    fn a_crowded_disk_gets_all_that_it_needs_in_one_pass() {
+        let segments = segments(&[100; 30]);
+        let view = RetentionView { segments: &segments, unread_from: 0, crowded_before: 1_500, ..VIEW };
+        assert_eq!(decide(&RetentionConfig::default(), view).delete_before, Some(1_500));
+    }
+
+    #[test]
     fn what_must_stay_stays_even_when_the_disk_is_full() {
         let segments = segments(&[100, 100, 100]);
         let mut view = RetentionView {
-            now: NOW,
             hour: 4,
             level: usage(0.99).level(),
             excess_bytes: u64::MAX,
             asked: true,
             segments: &segments,
             keep_from: 150,
+            ..VIEW
         };
         assert_eq!(decide(&RetentionConfig::default(), view).delete_before, Some(100));
         view.keep_from = 0;
@@ -319,13 +356,12 @@ mod tests {
         let segments = segments(&[200, 3, 2, 1, 0]);
         for (excess_bytes, before) in [(1, 100), (100, 100), (101, 200), (250, 300), (10_000, 400)] {
             let view = RetentionView {
-                now: NOW,
                 hour: 9,
                 level: usage(0.87).level(),
                 excess_bytes,
                 asked: false,
                 segments: &segments,
-                keep_from: u64::MAX,
+                ..VIEW
             };
             assert_eq!(
                 decide(&RetentionConfig::default(), view).delete_before,
@@ -339,13 +375,12 @@ mod tests {
     fn segments_deleted_early_are_counted_apart_from_expired_ones() {
         let segments = segments(&[200, 100, 3, 2, 0]);
         let view = RetentionView {
-            now: NOW,
             hour: 9,
             level: usage(0.87).level(),
             excess_bytes: 300,
             asked: false,
             segments: &segments,
-            keep_from: u64::MAX,
+            ..VIEW
         };
         let decision = decide(&RetentionConfig::default(), view);
         assert_eq!((decision.delete_before, decision.early), (Some(300), 1));
@@ -355,13 +390,12 @@ mod tests {
     fn an_operator_can_ask_for_expired_segments_at_any_hour() {
         let segments = segments(&[100, 1]);
         let view = RetentionView {
-            now: NOW,
             hour: 9,
             level: usage(0.1).level(),
             excess_bytes: 0,
             asked: true,
             segments: &segments,
-            keep_from: u64::MAX,
+            ..VIEW
         };
         assert_eq!(decide(&RetentionConfig::default(), view).delete_before, Some(100));
     }
@@ -371,13 +405,12 @@ mod tests {
         let config = RetentionConfig { forced_enabled: false, ..RetentionConfig::default() };
         let segments = segments(&[3, 2, 1]);
         let view = RetentionView {
-            now: NOW,
             hour: 9,
             level: usage(0.95).level(),
             excess_bytes: u64::MAX,
             asked: false,
             segments: &segments,
-            keep_from: u64::MAX,
+            ..VIEW
         };
         assert_eq!(decide(&config, view), RetentionDecision { delete_before: None, early: 0 });
     }
@@ -388,13 +421,12 @@ mod tests {
         let segments = segments(&[[100; 20], [1; 20]].concat());
         for used_ratio in [0.1, 0.8, 0.95] {
             let view = RetentionView {
-                now: NOW,
                 hour: 9,
                 level: usage(used_ratio).level(),
                 excess_bytes: u64::MAX,
                 asked: true,
                 segments: &segments,
-                keep_from: u64::MAX,
+                ..VIEW
             };
             assert_eq!(decide(&config, view), RetentionDecision { delete_before: Some(2000), early: 0 });
         }

@@ -97,7 +97,9 @@ impl MaintenanceWork {
     }
 
     fn clean_if_due(&mut self, now: Instant) -> Result<(), StoreError> {
-        if now < self.clean_at {
+        // A burst can take the rest of a small disk between two periodic checks.
+        let is_called_for = self.state.take_call_for_check() && self.state.dispensable_bytes() > 0;
+        if now < self.clean_at && !is_called_for {
             return Ok(());
         }
         self.clean_at = now + self.state.config.clean_interval;

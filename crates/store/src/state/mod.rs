@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use disk::{Disk, Segments};
 use parking_lot::{Mutex, RwLock};
+use runtime::Wake;
 
 use self::counters::Counters;
 use self::shown_offsets::ShownOffsets;
@@ -31,6 +32,15 @@ pub(crate) struct OnReadable(pub(crate) Box<dyn Fn(u64) + Send + Sync>);
 impl std::fmt::Debug for OnReadable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("OnReadable")
+    }
+}
+
+/// Called when a check of the disk needs a deletion that only the owner of the log can make.
+pub(crate) struct OnCrowded(pub(crate) Box<dyn Fn() + Send + Sync>);
+
+impl std::fmt::Debug for OnCrowded {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OnCrowded")
     }
 }
 
@@ -70,6 +80,13 @@ pub(crate) struct StoreState {
     pub(crate) retention_reach: AtomicU64,
     /// The end of the expired segments while they may stay for unread messages; 0 while none may.
     pub(crate) spared_before: AtomicU64,
+    /// Whether unread messages expire soon, on a disk that will soon need their space.
+    pub(crate) is_unread_at_risk: AtomicBool,
+    /// Retention does not wait for its next periodic check when the visible log reaches this position.
+    check_at: AtomicU64,
+    /// Wakes the thread that makes these checks.
+    pub(crate) maintenance_wake: Wake,
+    pub(crate) crowded: OnceLock<OnCrowded>,
     /// No message waited before this position when a check last found the disk nearly full.
     pub(crate) last_floor: AtomicU64,
     pub(crate) read_limits: RwLock<ReadLimits>,
@@ -139,6 +156,10 @@ impl StoreState {
             held_back_before: AtomicU64::new(0),
             retention_reach: AtomicU64::new(0),
             spared_before: AtomicU64::new(0),
+            is_unread_at_risk: AtomicBool::new(false),
+            check_at: AtomicU64::new(u64::MAX),
+            maintenance_wake: Wake::default(),
+            crowded: OnceLock::new(),
             last_floor: AtomicU64::new(0),
             readable: OnceLock::new(),
             searched_to: AtomicU64::new(0),
@@ -191,6 +212,13 @@ impl StoreState {
     pub(crate) fn tell_deleted(&self, files: usize, early: usize) {
         let start = self.segments.start();
         let early = early.min(files);
+        if early > 0 && self.hooks.remote.as_ref().is_some_and(|remote| remote.keep_from() != u64::MAX) {
+            return tracing::info!(
+                files,
+                start,
+                "retention deleted uploaded segments, because the disk needs their space"
+            );
+        }
         self.counters.deleted_early(early as u64);
         if early > 0 {
             tracing::warn!(
@@ -230,6 +258,27 @@ impl StoreState {
 
     pub(crate) fn applied(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
+    }
+
+    /// Makes messages visible up to this position.
+    pub(crate) fn set_applied(&self, position: u64) {
+        self.applied.store(position, Ordering::Release);
+        if position >= self.check_at.load(Ordering::Relaxed) {
+            self.maintenance_wake.wake();
+        }
+    }
+
+    /// Asks for a check of retention before the next periodic one.
+    pub(crate) fn call_for_check(&self) {
+        self.check_at.store(0, Ordering::Relaxed);
+        self.maintenance_wake.wake();
+    }
+
+    /// Whether such a check was asked for since the last call, or the log has entered another segment.
+    pub(crate) fn take_call_for_check(&self) -> bool {
+        let applied = self.applied();
+        let next = self.segments.segment_start(applied) + self.segments.segment_bytes();
+        applied >= self.check_at.swap(next, Ordering::Relaxed)
     }
 
     /// The time for deadlines and durations.

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::error::StoreError;
 use crate::maintenance::disk_usage::DiskUsage;
+use crate::state::OnCrowded;
 use crate::store::MessageStore;
 use crate::unread::LocalQueues;
 use crate::waiting::{Admission, HeldBack, QueuePositions};
@@ -26,6 +27,11 @@ impl MessageStore {
         self.state.move_waiting(held);
     }
 
+    /// Notes that waiting messages have moved, so that a crowded disk gets their segments at once.
+    pub fn waiting_moved(&self) {
+        self.state.call_for_check();
+    }
+
     /// The position before which the last check of this disk would have deleted the log, if waiting messages kept it from that.
     pub fn held_back(&self) -> Option<u64> {
         self.state.held_back()
@@ -41,19 +47,46 @@ impl MessageStore {
         &*self.state
     }
 
-    /// A position in the first segment with an unread message; `u64::MAX` without any. It visits all consumer offsets.
+    /// The first segment with an unread message; `u64::MAX` without any. It visits all consumer offsets.
     pub fn unconsumed_from(&self) -> u64 {
         self.state.unconsumed_from()
     }
 
-    /// Reports the unread messages that a deletion for a filling disk is about to take (Raft mode). It visits all consumer offsets.
+    /// Reports the unread messages that a deletion for a crowded disk is about to take (Raft mode). It visits all consumer offsets.
     pub fn tell_unconsumed_before(&self, position: u64) {
         self.state.tell_unconsumed_before(position);
     }
 
-    /// The bytes of expired segments that may stay for unread messages, as of the last check. They go when the disk is filling.
+    /// The bytes of expired segments that may stay for unread messages, as of the last check. They go when the disk is crowded.
     pub fn spared_bytes(&self) -> u64 {
         self.state.spared_before.load(Ordering::Relaxed).saturating_sub(self.state.segments.start())
+    }
+
+    /// Whether unread messages expire soon, on a disk that will soon need their space.
+    pub fn is_unread_at_risk(&self) -> bool {
+        self.state.is_unread_at_risk.load(Ordering::Relaxed)
+    }
+
+    /// Calls `crowded` whenever a check finds that this disk needs the space of expired or uploaded segments (Raft mode). The call
+    /// must return at once. Only the first caller's function is kept.
+    pub fn on_crowded(&self, crowded: impl Fn() + Send + Sync + 'static) {
+        self.state.crowded.get_or_init(|| OnCrowded(Box::new(crowded)));
+    }
+
+    /// Tiered storage has the segments before this position; 0 without it.
+    pub fn uploaded_before(&self) -> u64 {
+        self.state.uploaded_before()
+    }
+
+    /// Nothing may expire in tiered storage from this position on. That is the start of the log, unless unread messages have left
+    /// the disk early: they stay as far as the disk could hold them now. It visits all consumer offsets.
+    pub fn unexpiring_from(&self) -> Result<u64, StoreError> {
+        let (start, keeps_unread) = (self.state.segments.start(), self.state.retention.read().keeps_unread);
+        if !keeps_unread || start == 0 || self.unconsumed_from() >= start {
+            return Ok(start);
+        }
+        let room = self.disk_usage()?.uncrowded_bytes;
+        Ok(start.saturating_sub(room - room % self.segment_bytes()))
     }
 
     /// Whether the disk has room for an append of this kind.

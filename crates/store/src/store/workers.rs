@@ -35,7 +35,8 @@ impl MessageStore {
         if !state.config.maintenance_paused {
             let name = "store-maintain";
             let maintenance = MaintenanceWork::new(state.clone(), self.maintenance.clone(), runtime.now());
-            open.workers.push(runtime.spawn(name, &Wake::default(), maintenance).map_err(failed(name))?);
+            open.workers
+                .push(runtime.spawn(name, &state.maintenance_wake, maintenance).map_err(failed(name))?);
             let name = "store-timeouts";
             let expire = TimeoutWork::new(state.clone(), queue);
             open.workers.push(runtime.spawn(name, &Wake::default(), expire).map_err(failed(name))?);

@@ -1,6 +1,6 @@
 //! The log lines of each server in a run, with the simulated time.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Write};
@@ -31,9 +31,21 @@ impl Logs {
             .with_timer(SimulatedTime)
             .with_writer(logs.clone())
             .finish();
+        CURRENT.set(logs.clone());
         let result = tracing::subscriber::with_default(subscriber, run);
         let logs = std::mem::take(&mut *logs.0.lock());
         (result, logs)
+    }
+
+    /// The lines of this thread's run so far that have the level ERROR, each after the name of its server.
+    pub fn errors() -> Vec<String> {
+        let of_server = |(server, log): (&String, &Vec<u8>)| {
+            let log = String::from_utf8_lossy(log);
+            Vec::from_iter(
+                log.lines().filter(|line| line.contains(" ERROR ")).map(|line| format!("{server}: {line}")),
+            )
+        };
+        CURRENT.with_borrow(|logs| logs.0.lock().iter().flat_map(of_server).collect())
     }
 }
 
@@ -43,6 +55,8 @@ struct SimulatedTime;
 thread_local! {
     /// When the run of this thread began.
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// The logs of that run.
+    static CURRENT: RefCell<Logs> = RefCell::default();
 }
 
 /// Marks the beginning of this thread's run.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use disk::{Bug, planted};
+use tokio::sync::Notify;
 
 use super::backfill::Backfill;
 use super::decision::Reports;
@@ -36,17 +37,28 @@ pub(in crate::raft) async fn run_retention(replica: Arc<RaftReplica>) {
     let mut due = replica.runtime.grid().after(replica.runtime.now(), interval());
     replica.log.set_expired_before(replica.log_start.get());
     let mut eviction = Eviction::default();
+    let crowded = Arc::new(Notify::new());
+    let notified = Arc::clone(&crowded);
+    replica.store.on_crowded(move || notified.notify_one());
     loop {
         let outcome = if replica.missing_bytes() > 0 {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).clamp(INCOMPLETE_PAUSE_MIN, INCOMPLETE_PAUSE_MAX);
             check(&replica, &mut backfill, &mut eviction).await
-        } else if tokio::time::timeout_at(due.into(), changed.changed()).await.is_ok() {
-            pause = Duration::ZERO;
-            delete(&replica).await.map(drop)
         } else {
-            due = replica.runtime.grid().after(replica.runtime.now(), interval());
-            check(&replica, &mut backfill, &mut eviction).await
+            tokio::select! {
+                biased;
+                _ = changed.changed() => {
+                    pause = Duration::ZERO;
+                    delete(&replica).await.map(drop)
+                }
+                () = tokio::time::sleep_until(due.into()) => {
+                    due = replica.runtime.grid().after(replica.runtime.now(), interval());
+                    check(&replica, &mut backfill, &mut eviction).await
+                }
+                // A burst can fill this disk before the leader's next check.
+                () = crowded.notified() => delete_on_request(&replica).await.map(drop),
+            }
         };
         let error = outcome.err().map(|error| error.to_string()).unwrap_or_default();
         if !error.is_empty() && error != logged {
@@ -96,7 +108,7 @@ async fn check(
     Ok(())
 }
 
-/// Deletes all expired segments at any hour, for an operator. Returns the number of segments that were deleted here.
+/// Deletes all expired segments at any hour, for an operator or a crowded disk. Returns the number of segments that were deleted here.
 pub(in crate::raft) async fn delete_on_request(replica: &RaftReplica) -> Result<usize, OperationError> {
     let before = replica.segments.start();
     let leader = replica.log.status().borrow().leader.filter(|leader| *leader != replica.number);
@@ -164,24 +176,19 @@ async fn move_start(replica: &RaftReplica, reports: &mut Reports, asked: bool) {
     }
 }
 
-/// Keeps expired segments for their unread messages. If a disk is filling, reports those that the group is about to lose.
+/// Keeps expired segments for their unread messages, and reports those that a crowded disk costs.
 async fn mind_unread(replica: &RaftReplica, reports: &mut Reports, asked: bool) {
     let start = replica.log_start.get();
     if !reports.keeps_unread() || reports.wanted(asked) <= start {
         return;
     }
     let store = Arc::clone(&replica.store);
-    if reports.is_filling() {
-        let position = reports.trim_position(asked);
-        if position > start {
-            replica.runtime.blocking(move || store.tell_unconsumed_before(position)).await;
-        }
-    } else if reports.own.leads {
-        let position = replica.runtime.blocking(move || store.unconsumed_from()).await;
-        reports.unconsumed_from = replica.segments.segment_start(position);
-    } else {
-        // A leader that does not serve yet may not have applied the newest consumer offsets.
-        reports.unconsumed_from = 0;
+    // A leader that does not serve yet may not have applied the newest consumer offsets.
+    reports.unconsumed_from =
+        if reports.own.leads { replica.runtime.blocking(move || store.unconsumed_from()).await } else { 0 };
+    let (store, position) = (Arc::clone(&replica.store), reports.trim_position(asked));
+    if position > start.max(reports.unconsumed_from) {
+        replica.runtime.blocking(move || store.tell_unconsumed_before(position)).await;
     }
 }
 

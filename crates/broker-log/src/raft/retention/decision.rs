@@ -6,7 +6,7 @@ use std::ops::Range;
 use disk::{Bug, planted};
 use raft_rules::Quorum;
 use serde::{Deserialize, Serialize};
-use store::HeldBack;
+use store::{Expiry, HeldBack};
 
 use crate::raft::retention::group_room::EvictionPermit;
 
@@ -33,8 +33,10 @@ pub(in crate::raft) struct Report {
     pub(super) is_due: bool,
     /// Whether its disk is so full that a single broker would delete early, or refuse messages.
     pub(super) is_short: bool,
-    /// Whether its disk is above `diskMaxUsedSpaceRatio`, or short.
+    /// Whether its disk needs the space of expired segments, also of those with unread messages.
     pub(super) is_filling: bool,
+    /// Everything before this has to go for its disk to take its next segment. Release 0.10.0 does not say how far.
+    pub(super) crowded_before: Option<u64>,
     /// Whether it has no fixed `fileReservedTime`.
     pub(super) keeps_unread: bool,
     /// Everything before this has expired, by its settings.
@@ -64,6 +66,8 @@ pub(in crate::raft) struct Reports {
     pub(super) deletes_early: bool,
     /// Expired segments stay from here on, because they have unread messages. The leader fills this in.
     pub(super) unconsumed_from: u64,
+    /// Tiered storage has the segments before this position, as far as this replica knows; 0 without it.
+    pub(super) uploaded_before: u64,
 }
 
 impl Reports {
@@ -114,22 +118,29 @@ impl Reports {
         self.own.keeps_unread || self.of_majority(|report| (!report.keeps_unread).into()) == 0
     }
 
-    /// Whether unread messages expire. One member is enough, or an abandoned consumer group would fill the smallest disk.
-    pub(super) fn is_filling(&self) -> bool {
-        self.all().any(|report| report.is_filling)
+    /// The input of the rule that a classic store follows too. `asked` says that an operator wants a deletion, at any hour.
+    fn expiry(&self, asked: bool) -> Expiry {
+        // A majority may not have applied a longer `fileReservedTime` yet.
+        let expired_before = self.of_majority(|report| report.expired_before).min(self.own.expired_before);
+        // One member's need is enough, or an abandoned consumer group would fill the smallest disk.
+        let needs = self.all().filter(|report| report.is_filling).map(|report| report.crowded_before);
+        Expiry {
+            expired_before,
+            is_due: asked || self.all().any(|report| report.is_due),
+            unread_from: self.unconsumed_from,
+            uploaded_before: self.uploaded_before,
+            crowded_before: needs.map(|before| before.unwrap_or(expired_before)).max().unwrap_or(0),
+        }
     }
 
-    /// Where the log would start if nothing had to be kept. `asked` says that an operator wants a deletion, at any hour.
+    /// Where the log would start if nothing had to be kept.
     pub(super) fn wanted(&self, asked: bool) -> u64 {
-        // A majority may not have applied a longer `fileReservedTime` yet.
-        let expired = self.of_majority(|report| report.expired_before).min(self.own.expired_before);
-        let is_due = asked || self.all().any(|report| report.is_due);
         let needed = if planted(Bug::SilentVoterIsFull) && self.of_voters.len() < self.voters {
             self.of_voters.iter().map(|report| self.need_of(report)).max().unwrap_or(0)
         } else {
             self.of_majority(|report| self.need_of(report))
         };
-        needed.max(if is_due { expired.min(self.unconsumed_from) } else { 0 })
+        needed.max(self.expiry(asked).delete_before())
     }
 
     /// A full follower may not have applied `cleanFileForciblyEnable=false`.
@@ -151,7 +162,10 @@ impl Reports {
     pub(super) fn held_back(&self, before: u64) -> HeldBack {
         let is_forced = self.of_voters.iter().any(|report| report.needed_before >= before);
         let is_short = self.is_short();
-        HeldBack { before, reach: if is_forced && is_short { u64::MAX } else { before }, is_short }
+        let expiry = self.expiry(false);
+        let reach =
+            if expiry.crowded_before >= before { expiry.dispensable_before().max(before) } else { before };
+        HeldBack { before, reach: if is_forced && is_short { u64::MAX } else { reach }, is_short }
     }
 
     fn of_other_voters(&self) -> impl Iterator<Item = &Report> {
@@ -243,6 +257,7 @@ mod tests {
         is_due: false,
         is_short: false,
         is_filling: false,
+        crowded_before: Some(0),
         keeps_unread: false,
         eviction: None,
         expired_before: 0,
@@ -265,6 +280,7 @@ mod tests {
             is_elected: true,
             deletes_early: true,
             unconsumed_from: u64::MAX,
+            uploaded_before: 0,
         }
     }
 
@@ -380,10 +396,35 @@ mod tests {
         assert!(!of_three(&[HEALTHY, HEALTHY, unset()]).keeps_unread());
     }
 
+    fn crowded(crowded_before: Option<u64>) -> Report {
+        Report { is_filling: true, crowded_before, ..expired(900) }
+    }
+
     #[test]
-    fn one_filling_disk_lets_unread_messages_expire_and_the_hour_of_deletion_does_not() {
-        assert!(!of_three(&[HEALTHY, Report { is_due: true, ..HEALTHY }]).is_filling());
-        assert!(of_three(&[HEALTHY, Report { is_filling: true, ..HEALTHY }]).is_filling());
+    fn unread_messages_go_as_far_as_the_most_crowded_disk_needs_and_not_for_the_hour_of_deletion() {
+        for (others, position) in [
+            ([Report { is_due: true, ..expired(900) }, expired(900)], 100),
+            ([crowded(Some(300)), expired(900)], 300),
+            ([crowded(Some(300)), crowded(Some(500))], 500),
+            ([crowded(Some(5_000)), expired(900)], 900),
+            ([crowded(None), expired(900)], 900),
+        ] {
+            let reports = of_three(&[&[expired(900)][..], &others].concat());
+            assert_eq!(
+                Reports { unconsumed_from: 100, ..reports }.trim_position(false),
+                position,
+                "{others:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn one_crowded_disk_deletes_unexpired_segments_only_if_they_are_uploaded() {
+        let reports = |need| of_three(&[HEALTHY, HEALTHY, crowded(need)]);
+        assert_eq!(reports(Some(300)).trim_position(false), 0);
+        assert_eq!(Reports { uploaded_before: 200, ..reports(Some(300)) }.trim_position(false), 200);
+        assert_eq!(Reports { uploaded_before: 900, ..reports(Some(300)) }.trim_position(false), 300);
+        assert_eq!(Reports { uploaded_before: 900, ..reports(None) }.trim_position(false), 0);
     }
 
     #[test]

@@ -4,36 +4,54 @@ use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
 use super::Maintenance;
+use super::pressure::expired_before;
 use crate::error::{StoreError, unless_full};
 use crate::maintenance::disk_usage::{DiskLevel, DiskUsage};
-use crate::maintenance::retention::{RetentionDecision, RetentionView};
+use crate::maintenance::retention::RetentionView;
 use crate::waiting::HeldBack;
 
 impl Maintenance {
     /// Checks the disk's free space: deletes what has expired, and refuses messages while the disk is too full. Returns how many
     /// segments were deleted.
     pub(crate) fn clean(&self, asked: bool) -> Result<usize, StoreError> {
-        let usage = self.usage_for_retention()?;
-        if usage.level() == DiskLevel::OverLimit {
-            // Nothing behind the last checkpoint may be deleted, and a full disk cannot wait for the next one.
+        let (state, usage) = (&self.state, self.usage_for_retention()?);
+        let crowded_before = self.crowded_before(&usage)?;
+        if crowded_before > 0 || usage.level() == DiskLevel::OverLimit {
+            // Nothing after the last checkpoint may be deleted, and a full disk cannot wait for the next one.
             unless_full(self.checkpoint(), "a checkpoint")?;
         }
-        let decision = self.decide(&usage, asked)?;
+        let (config, segments) = (state.retention.read().clone(), self.segment_times()?);
+        let mut view = RetentionView { crowded_before, asked, ..self.view(&usage, &segments) };
+        // A Raft group goes by the times in its log, and not by those of files.
+        let expired_before = || match self.flush {
+            Some(_) => view.expired_before(&config).min(view.keep_from),
+            None => expired_before(state, view.keep_from),
+        };
+        state.spared_before.store(if config.keeps_unread { expired_before() } else { 0 }, Ordering::Relaxed);
+        let decision = state.decide_below_floor(&config, &mut view);
+        // The decision has found out how much the disk can count on.
+        let usage = self.disk_usage()?;
         self.set_gate(&usage);
+        self.unread_risk.lock().review(state, &config, &usage);
         // A log that the caller writes needs a snapshot before a segment may go: only the caller deletes in it.
-        let Some(flush) = &self.flush else { return Ok(0) };
-        if let Some(before) = self.state.held_back() {
-            self.state.move_waiting(HeldBack { before, reach: before, is_short: usage.is_short() });
+        let Some(flush) = &self.flush else {
+            if crowded_before > 0 && state.dispensable_bytes() > 0 {
+                state.crowded.get().inspect(|on_crowded| (on_crowded.0)());
+            }
+            return Ok(0);
+        };
+        if let Some(before) = state.held_back() {
+            state.move_waiting(HeldBack { before, reach: before, is_short: usage.is_short() });
         }
         let Some(position) = decision.delete_before else { return Ok(0) };
-        if usage.is_filling() && self.state.retention.read().keeps_unread {
-            self.state.tell_unconsumed_before(position);
+        if position > view.unread_from {
+            state.tell_unconsumed_before(position);
         }
         // The copies of the messages that waited in these segments must survive a power cut.
         flush.flush()?;
         let dropped = self.drop_before(position)?;
         if dropped > 0 {
-            self.state.tell_deleted(dropped, decision.early);
+            state.tell_deleted(dropped, decision.early);
         }
         if dropped > 0 && !usage.takes_sends {
             self.set_gate(&self.disk_usage()?);
@@ -41,29 +59,36 @@ impl Maintenance {
         Ok(dropped)
     }
 
-    fn decide(&self, usage: &DiskUsage, asked: bool) -> Result<RetentionDecision, StoreError> {
-        let state = &self.state;
+    /// Where each segment begins, and when it was last written, in ms.
+    fn segment_times(&self) -> Result<Vec<(u64, i64)>, StoreError> {
         let mut segments: Vec<(u64, i64)> =
-            state.segments.list()?.iter().map(|info| (info.start, ms(info.modified))).collect();
+            self.state.segments.list()?.iter().map(|info| (info.start, ms(info.modified))).collect();
         // A file was written before the next one, even if a copy or a repair gave it a later time.
         for at in (1..segments.len()).rev() {
             segments[at - 1].1 = segments[at - 1].1.min(segments[at].1);
         }
+        Ok(segments)
+    }
+
+    /// The input of a periodic decision, without unread messages and the need of a crowded disk.
+    fn view<'a>(&self, usage: &DiskUsage, segments: &'a [(u64, i64)]) -> RetentionView<'a> {
+        let state = &self.state;
         // The owner of a log stores a checkpoint before it deletes.
         let covered = if self.flush.is_some() { self.covered() } else { u64::MAX };
         let uploaded = state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.keep_from());
         let is_lasting = self.shortage.lock().note(usage, state.now());
-        let retention = state.retention.read().clone();
-        let view = RetentionView {
+        RetentionView {
             now: state.hooks.runtime.unix_ms(),
             hour: state.hooks.runtime.clock().hour(),
             level: usage.level(),
             excess_bytes: if is_lasting { usage.excess_bytes } else { 0 },
-            asked,
-            segments: &segments,
+            asked: false,
+            segments,
             keep_from: state.applied().min(covered).min(uploaded),
-        };
-        Ok(state.decide_below_floor(&retention, view, retention.keeps_unread && !usage.is_filling()))
+            unread_from: u64::MAX,
+            uploaded_before: state.uploaded_before(),
+            crowded_before: 0,
+        }
     }
 
     /// Takes messages, or refuses them because the disk is too full.

@@ -18,6 +18,8 @@ pub struct DiskPressure {
     pub usage: DiskUsage,
     /// Everything before this position has to go, expired or not, for the disk to have room again; 0 if nothing.
     pub needed_before: u64,
+    /// Everything before this position has to go for the disk to take its next segment; 0 if nothing.
+    pub crowded_before: u64,
     /// One periodic check deletes expired segments up to this position at most.
     pub pass_end: u64,
     /// The position up to which the log can grow.
@@ -36,12 +38,14 @@ impl Maintenance {
         let size = state.segments.segment_bytes();
         let pass_end = start.saturating_add(size.saturating_mul(config.segments_per_pass as u64));
         let needed_before = start + usage.excess_bytes.next_multiple_of(size);
+        let crowded_before = self.crowded_before(&usage)?;
         Ok(DiskPressure {
             is_hour: config.delete_when.contains(&state.hooks.runtime.clock().hour()),
             usage,
             needed_before: if is_forced && is_lasting { needed_before.min(pass_end) } else { 0 },
+            crowded_before,
             // Another store on a full disk would delete unexpired segments before the next check.
-            pass_end: if is_forced { u64::MAX } else { pass_end },
+            pass_end: if is_forced { u64::MAX } else { pass_end.max(crowded_before) },
             room_until: state.segments.segment_start(state.written().saturating_add(usage.log_room)),
         })
     }
@@ -51,8 +55,7 @@ impl Maintenance {
 /// every replica. A time in the future, or one that cannot be read, says nothing: the next one counts.
 pub(crate) fn expired_before(state: &StoreState, limit: u64) -> u64 {
     let (segments, now_ms) = (&state.segments, state.hooks.runtime.unix_ms());
-    let reserved_ms = i64::try_from(state.retention.read().reserved_hours.saturating_mul(3_600_000));
-    let expired_ms = now_ms.saturating_sub(reserved_ms.unwrap_or(i64::MAX));
+    let expired_ms = now_ms.saturating_sub(state.retention.read().reserved_ms());
     let (size, end) = (segments.segment_bytes(), state.applied());
     let starts = (segments.start() / size + 1..).map(|number| number * size);
     let starts = starts.take_while(|start| *start <= limit && *start < end);

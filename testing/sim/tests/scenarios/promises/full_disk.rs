@@ -4,8 +4,14 @@ use std::time::Duration;
 
 use client::Decision;
 use diagnostics::Unread;
+use futures_util::future::join_all;
+use protocol::body::SubscriptionGroupConfig;
+use protocol::message::MessageView;
 use protocol::topic::DEAD_LETTERS_GROUP;
 use protocol::{RemotingCommand, RequestCode};
+use serde_json::json;
+use sim::run::Logs;
+use sim::world::{Machine, SEGMENT_BYTES};
 
 use super::guarantees::fail_once;
 use crate::stage::*;
@@ -15,14 +21,28 @@ everywhere!(
     unread_messages_outlive_their_expiry_until_they_are_read,
     a_retention_without_a_plus_sign_deletes_unread_messages,
     an_open_dead_letter_outlives_its_expiry_until_its_group_is_deleted,
+    unread_messages_stay_on_a_disk_that_other_files_fill,
+    a_crowded_disk_loses_only_the_oldest_unread_messages,
+    a_lite_topic_stays_until_its_group_has_subscribed_and_read_it,
+    the_alert_comes_a_day_before_unread_messages_can_be_deleted,
     an_abandoned_group_stops_no_send_and_is_named,
+    an_abandoned_group_stops_no_burst_on_a_disk_for_five_segments,
+    an_abandoned_group_causes_no_error_when_other_files_grow_at_once,
     a_full_disk_refuses_sends_keeps_messages_and_recovers,
     retries_pass_a_disk_that_refuses_sends_and_wait_on_a_fuller_one,
     consumers_drain_a_disk_without_a_free_byte,
     a_ring_buffer_deletes_messages_before_they_expire,
     retention_deletes_no_waiting_message,
     a_topic_that_tiered_storage_keeps_holds_no_segment,
+    a_full_disk_gives_up_uploaded_segments_and_no_message_expires_earlier,
+    the_bucket_keeps_no_unread_message_for_which_the_disk_has_no_space,
 );
+
+const TIERED: [(&str, &str); 3] = [
+    ("messageStorePlugIn", "org.apache.rocketmq.tieredstore.TieredMessageStore"),
+    ("objectStoreEndpoint", "memory"),
+    ("tieredStoreDeleteFileInterval", "10000"),
+];
 
 fn names(readers: &[Unread]) -> Vec<String> {
     readers.iter().map(|reader| format!("{} {}", reader.group, reader.topic)).collect()
@@ -33,6 +53,17 @@ async fn leave_unread(site: &Site) {
     site.consume(Consumer::ALL).await.stop().await;
     site.send("unread-1 unread-2").await;
     pass(SAVED).await;
+}
+
+/// The Raft terms of the replicas. Every hand-over raises them.
+fn terms(site: &Site) -> Vec<u64> {
+    let logs = site.machines(FIRST).iter().filter_map(|machine| machine.broker()?.raft_log());
+    logs.map(|log| log.status().borrow().term).collect()
+}
+
+/// The value of the metric behind the alert `UnreadMessagesAtRisk`.
+fn is_at_risk(site: &Site) -> bool {
+    site.leader(FIRST).and_then(Machine::broker).expect("a leader").store.is_unread_at_risk()
 }
 
 async fn delete_expired(site: &Site) {
@@ -95,6 +126,123 @@ async fn an_open_dead_letter_outlives_its_expiry_until_its_group_is_deleted(cell
     assert_eq!(names(&site.diagnostics().await.disk.held_by), [format!("{DEAD_LETTERS_GROUP} %DLQ%billing")]);
     site.delete_group(BILLING).await;
     site.expect_deleted(position).await;
+}
+
+async fn unread_messages_stay_on_a_disk_that_other_files_fill(cell: Cell) {
+    let site = cell.start().await;
+    leave_unread(&site).await;
+    let position = site.expire().await;
+    site.fill_disks(83).await;
+    delete_expired(&site).await;
+    site.expect_kept(position).await;
+    assert_eq!(names(&site.diagnostics().await.disk.held_by), ["billing Orders"]);
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, "unread-1 unread-2").await;
+    site.expect_deleted(position).await;
+}
+
+async fn a_crowded_disk_loses_only_the_oldest_unread_messages(cell: Cell) {
+    let site = cell.start().await;
+    leave_unread(&site).await;
+    let first = site.finish_segment().await;
+    site.send("later-1 later-2").await;
+    let second = site.finish_segment().await;
+    site.send("later-3").await;
+    site.expire().await;
+    site.fill_disks_almost(84).await;
+    site.expect_deleted(first).await;
+    site.expect_kept(second).await;
+    assert_eq!(names(&site.diagnostics().await.disk.lost_by), ["billing Orders"]);
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, "later-1 later-2 later-3").await;
+}
+
+async fn a_lite_topic_stays_until_its_group_has_subscribed_and_read_it(cell: Cell) {
+    let site = cell.start_with(&[("enableLmq", "true"), ("enableMultiDispatch", "true")]).await;
+    site.create_topic_with("Mail", 1, "+message.type=LITE").await;
+    let mut group = SubscriptionGroupConfig::new("devices");
+    group.attributes = [("+lite.bind.topic".to_owned(), "Mail".to_owned())].into_iter().collect();
+    site.create_group(group).await;
+    site.producer().send(Letter { topic: "Mail", lite_topic: Some("device"), ..Letter::new("letter") }).await;
+    let position = site.expire().await;
+    site.expect_kept(position).await;
+    assert_eq!(names(&site.diagnostics().await.disk.held_by), ["devices Mail"]);
+
+    let set = json!({ "subscriptionSet": [{
+        "action": "PARTIAL_ADD", "clientId": "phone", "group": "devices", "topic": "Mail", "liteTopicSet": ["device"], "version": 0,
+    }] });
+    site.ask(RemotingCommand::request(RequestCode::LiteSubscriptionCtl).with_body(set.to_string())).await;
+    let request = |code, fields: &[(&str, &str)]| {
+        let request =
+            RemotingCommand::request(code).with_ext("consumerGroup", "devices").with_ext("topic", "Mail");
+        fields.iter().fold(request, |request, (field, value)| request.with_ext(field, value))
+    };
+    let pop = [
+        ("clientId", "phone"),
+        ("maxMsgNum", "1"),
+        ("invisibleTime", "60000"),
+        ("pollTime", "0"),
+        ("bornTime", "0"),
+    ];
+    let popped = site.ask(request(RequestCode::PopLiteMessage, &pop)).await;
+    assert_eq!(MessageView::parse(&popped.body).expect("a record").body, b"letter");
+    let handle =
+        format!("0 {} 60000 999 0 {} 0 0", popped.ext_fields.get("popTime").expect("a time"), FIRST.name());
+    let ack = [("queueId", "0"), ("offset", "0"), ("extraInfo", handle.as_str()), ("liteTopic", "device")];
+    site.ask(request(RequestCode::AckMessage, &ack)).await;
+    site.expect_deleted(position).await;
+}
+
+async fn the_alert_comes_a_day_before_unread_messages_can_be_deleted(cell: Cell) {
+    let site = cell.start().await;
+    leave_unread(&site).await;
+    site.finish_segment().await;
+    site.fill_disks(70).await;
+    assert!(!is_at_risk(&site), "the messages are new");
+    site.skip(Duration::from_hours(49));
+    until("the alert fires", async || is_at_risk(&site)).await;
+    site.fill_disks(50).await;
+    assert!(!is_at_risk(&site), "the disk has space");
+    site.fill_disks(70).await;
+    assert!(is_at_risk(&site));
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, "unread-1 unread-2").await;
+    until("the alert ends", async || !is_at_risk(&site)).await;
+}
+
+async fn an_abandoned_group_stops_no_burst_on_a_disk_for_five_segments(cell: Cell) {
+    const SENDERS: u64 = 8;
+    const BYTES: u64 = 64 << 10;
+    let site = cell.start().await;
+    site.shrink_disks(5);
+    leave_unread(&site).await;
+    let (errors, terms_before) = (Logs::errors(), terms(&site));
+    // Each burst fits beside the last segment, and not beside those of the burst before it.
+    for _ in 0..4 {
+        let send = async |_| {
+            for _ in 0..SEGMENT_BYTES * 3 / 2 / SENDERS / BYTES {
+                assert_eq!(site.send_elsewhere(FIRST, BYTES as usize).await, Some(0));
+            }
+        };
+        join_all((0..SENDERS).map(send)).await;
+        site.send("unread").await;
+        site.skip_days_until(12).await;
+    }
+    assert_eq!(names(&site.diagnostics().await.disk.lost_by), ["billing Orders"]);
+    assert_eq!((Logs::errors(), terms(&site)), (errors, terms_before));
+}
+
+async fn an_abandoned_group_causes_no_error_when_other_files_grow_at_once(cell: Cell) {
+    let site = cell.start().await;
+    leave_unread(&site).await;
+    site.finish_segment().await;
+    let position = site.expire().await;
+    let (errors, terms_before) = (Logs::errors(), terms(&site));
+    // Only the segments that the group holds take the leader's disk over the limit.
+    site.overfill_leader(85).await;
+    let leader = site.leader(FIRST).and_then(Machine::broker).expect("a leader");
+    assert_eq!(leader.store.commit_log_min(), position);
+    assert_eq!((Logs::errors(), terms(&site)), (errors, terms_before));
 }
 
 async fn an_abandoned_group_stops_no_send_and_is_named(cell: Cell) {
@@ -190,14 +338,46 @@ async fn retention_deletes_no_waiting_message(cell: Cell) {
 }
 
 async fn a_topic_that_tiered_storage_keeps_holds_no_segment(cell: Cell) {
-    let keys = [
-        ("messageStorePlugIn", "org.apache.rocketmq.tieredstore.TieredMessageStore"),
-        ("objectStoreEndpoint", "memory"),
-        ("tieredStoreFileReservedTime", "720"),
-    ];
-    let site = cell.start_with(&keys).await;
+    let site = cell.start_with(&[&TIERED[..], &[("tieredStoreFileReservedTime", "720")]].concat()).await;
     leave_unread(&site).await;
     site.expect_deleted(site.expire().await).await;
     site.consume(Consumer::ALL).await;
     site.expect(BILLING, "unread-1 unread-2").await;
+}
+
+/// Whether the bucket still has the first segment.
+async fn has_first_object(site: &Site) -> bool {
+    site.diagnostics().await.tiered.expect("a bucket").uploaded_from == 0
+}
+
+async fn a_full_disk_gives_up_uploaded_segments_and_no_message_expires_earlier(cell: Cell) {
+    let site = cell.start_with(&[&TIERED[..], &[("tieredStoreFileReservedTime", "1")]].concat()).await;
+    leave_unread(&site).await;
+    site.finish_segment().await;
+    let position = site.finish_segment().await;
+    site.fill_disks(90).await;
+    site.expect_deleted(position).await;
+    until("sends are accepted", async || site.takes_messages(FIRST).await).await;
+    // The disk would have kept them for `fileReservedTime`, and with free space until they are read.
+    site.skip_in_steps(70).await;
+    assert!(has_first_object(&site).await);
+    site.fill_disks(50).await;
+    site.skip_in_steps(10).await;
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, "unread-1 unread-2").await;
+    until("the object has expired", async || !has_first_object(&site).await).await;
+    assert_eq!(site.diagnostics().await.disk.lost_by, []);
+}
+
+async fn the_bucket_keeps_no_unread_message_for_which_the_disk_has_no_space(cell: Cell) {
+    let site = cell.start_with(&TIERED).await;
+    leave_unread(&site).await;
+    let position = site.finish_segment().await;
+    site.fill_disks_almost(84).await;
+    site.expect_deleted(position).await;
+    until("the alert fires", async || is_at_risk(&site)).await;
+    assert_eq!(site.diagnostics().await.disk.lost_by, []);
+    site.skip_in_steps(73).await;
+    until("the object has expired", async || !has_first_object(&site).await).await;
+    assert_eq!(names(&site.diagnostics().await.disk.lost_by), ["billing Orders"]);
 }

@@ -19,13 +19,32 @@ const DELETION_HOUR: i64 = 4;
 impl Site {
     /// Lets a file of another program take so much that this percentage of each disk is used, and the brokers notice it.
     pub async fn fill_disks(&self, percent: u64) {
-        for disk in self.machines(FIRST).iter().map(Machine::disk) {
-            let file = disk.open(Path::new("/other"), OpenHow::Create).expect("a file");
-            file.set_len(0).expect("it shrinks");
-            let used = disk.space(Path::new("/")).expect("a disk").used;
-            file.set_len((CAPACITY * percent / 100).saturating_sub(used)).expect("the disk has the space");
-        }
+        self.fill_disks_to(CAPACITY * percent / 100).await;
+    }
+
+    /// Fills each disk to half a segment below this percentage.
+    pub async fn fill_disks_almost(&self, percent: u64) {
+        self.fill_disks_to(CAPACITY * percent / 100 - SEGMENT_BYTES / 2).await;
+    }
+
+    /// Fills only the disk of the leader or master, to half a segment above this percentage.
+    pub async fn overfill_leader(&self, percent: u64) {
+        fill(self.leader(FIRST).expect("a leader"), CAPACITY * percent / 100 + SEGMENT_BYTES / 2);
         pass(CHECKED).await;
+    }
+
+    async fn fill_disks_to(&self, bytes: u64) {
+        self.machines(FIRST).iter().for_each(|machine| fill(machine, bytes));
+        pass(CHECKED).await;
+    }
+
+    /// Leaves each disk the space of so many segments, beside the broker's other files.
+    pub fn shrink_disks(&self, segments: u64) {
+        for disk in self.machines(FIRST).iter().map(Machine::disk) {
+            let log = disk.list(&FIRST.commit_log()).expect("a log").len() as u64 * SEGMENT_BYTES;
+            let used = disk.space(Path::new("/")).expect("a disk").used;
+            disk.set_capacity(Some(used - log + segments * SEGMENT_BYTES + SEGMENT_BYTES / 10));
+        }
     }
 
     /// Sends messages of another topic until all earlier messages are in finished segments. Returns a position after those.
@@ -47,6 +66,14 @@ impl Site {
         let then = (self.now_ms() / DAY_MS + 4) * DAY_MS + hour * 3_600_000;
         self.skip(Duration::from_millis((then - self.now_ms()).unsigned_abs()));
         pass(CHECKED).await;
+    }
+
+    /// Lets so many hours pass, in steps that a master's tiered storage believes.
+    pub async fn skip_in_steps(&self, hours: u64) {
+        for passed in (0..hours).step_by(20) {
+            self.skip(Duration::from_hours((hours - passed).min(20)));
+            pass(CHECKED).await;
+        }
     }
 
     /// Lets all messages expire, until the hour at which brokers delete. Returns a position after them.
@@ -80,4 +107,13 @@ impl Site {
         let starts = self.log_starts();
         assert!(starts.iter().all(|start| *start < position), "the logs begin at {starts:?}");
     }
+}
+
+/// Lets a file of another program take so much that so many bytes of a machine's disk are used.
+fn fill(machine: &Machine, bytes: u64) {
+    let disk = machine.disk();
+    let file = disk.open(Path::new("/other"), OpenHow::Create).expect("a file");
+    file.set_len(0).expect("it shrinks");
+    let used = disk.space(Path::new("/")).expect("a disk").used;
+    file.set_len(bytes.saturating_sub(used)).expect("the disk has the space");
 }

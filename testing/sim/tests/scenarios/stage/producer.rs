@@ -37,12 +37,21 @@ pub struct Letter<'a> {
     /// The unique key or message id, if the application chooses it.
     pub id: Option<&'a str>,
     pub is_half: bool,
+    pub lite_topic: Option<&'a str>,
 }
 
 impl<'a> Letter<'a> {
     /// An ordinary message of the topic `Orders`.
     pub fn new(body: &'a str) -> Self {
-        Self { topic: ORDERS, body, message_group: None, due_ms: None, id: None, is_half: false }
+        Self {
+            topic: ORDERS,
+            body,
+            message_group: None,
+            due_ms: None,
+            id: None,
+            is_half: false,
+            lite_topic: None,
+        }
     }
 
     fn tag(&self) -> &str {
@@ -56,6 +65,10 @@ impl<'a> Letter<'a> {
             .with_keys(&[self.body])
             .with_property("bytes", &self.body.len().to_string());
         let message = self.due_ms.into_iter().fold(message, client::Message::with_delivery_time);
+        let message = self
+            .lite_topic
+            .into_iter()
+            .fold(message, |message, name| message.with_property("__LITE_TOPIC", name));
         self.id.into_iter().fold(message, client::Message::with_unique_key)
     }
 
@@ -65,6 +78,7 @@ impl<'a> Letter<'a> {
             keys: vec![self.body.to_owned()],
             message_id: self.id.map_or(generated_id, str::to_owned),
             message_group: self.message_group.map(str::to_owned),
+            lite_topic: self.lite_topic.map(str::to_owned),
             delivery_timestamp: self.due_ms.map(proto::Timestamp::from_ms),
             message_type: if self.is_half { proto::MessageType::Transaction as i32 } else { 0 },
             ..proto::SystemProperties::default()

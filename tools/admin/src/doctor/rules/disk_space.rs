@@ -50,15 +50,15 @@ fn advise_reading(finding: &mut Finding, broker: &Broker, unread: &Unread) {
 
 fn log_held(exam: &mut Exam<'_>, broker: &Broker, unread: &Unread) {
     let summary = format!("its {} keep {} of expired segments", messages_of(unread), size(unread.held_bytes));
-    let ratio: u32 = broker.setting("diskMaxUsedSpaceRatio").unwrap_or(75);
+    let ratio: u32 = broker.setting("diskSpaceCleanForciblyRatio").unwrap_or(85);
     let finding = exam.add(Note, "log-held", subject_of(broker, unread), summary);
-    finding.evidence(format!("they are deleted when a disk is more than {ratio} % full"));
+    finding.evidence(format!("they are deleted as far as a disk needs their space to stay below {ratio} %"));
     advise_reading(finding, broker, unread);
 }
 
 fn unread_expired(exam: &mut Exam<'_>, broker: &Broker, unread: &Unread) {
     let summary = format!(
-        "expired {} were deleted {} ago, because a disk was above diskMaxUsedSpaceRatio",
+        "expired {} were deleted {} ago, because a disk needed their space",
         messages_of(unread),
         span(unread.lost_ago_ms)
     );
@@ -124,7 +124,7 @@ fn disk_usage(exam: &mut Exam<'_>, broker: &Broker, process: &Process) {
     }
     if used > filling && has_minimum_retention(process) {
         finding.evidence(format!(
-            "above {filling} % (diskMaxUsedSpaceRatio), expired messages are deleted even if they are unread"
+            "to stay below {forced} % (diskSpaceCleanForciblyRatio), expired messages are deleted even if they are unread"
         ));
     }
     if is_forced && tiered.is_some() {

@@ -36,7 +36,7 @@ pub(super) fn out_of_range(exam: &mut Exam<'_>, case: &Case<'_>) {
         let prevention = if is_uploaded {
             "Raise the topic's reserve.time"
         } else {
-            "Keep the disks under diskMaxUsedSpaceRatio, give fileReservedTime a plus sign if it has none"
+            "Keep the disks well below diskSpaceCleanForciblyRatio, give fileReservedTime a plus sign if it has none"
         };
         finding.advice(format!(
             "only their producers can send them again. {prevention}, and move the group to the oldest kept messages:"
