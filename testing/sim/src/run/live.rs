@@ -125,7 +125,7 @@ async fn live(scenario: &Scenario) -> Outcome {
     }
     let mut backlog = None;
     if scenario.has_backlog {
-        let begun = Backlog::begin(&cluster, &view, dice.fork("weekend"));
+        let begun = Backlog::begin(&cluster, &view, scenario.workload == Kind::Lite, dice.fork("weekend"));
         backlog = tokio::time::timeout(SERVES_WITHIN, begun).await.ok();
     }
     let witnessing = witness.as_ref().map(|witness| witness.start(&dice.fork("witness")));
