@@ -1,16 +1,12 @@
 //! Writes metrics with the labels that all metrics of a broker have, and limits the lines of each.
 
 use std::fmt;
-use std::time::Duration;
 
+pub(super) use daemon::metrics::{Classes, classes_in};
 use daemon::metrics::{DescriptorEncoder, Labels, write_counter, write_gauge, write_histogram};
-use runtime::Durations;
 
 /// One line of a metric: its own labels, and its value.
 pub(super) type Line<T> = (Labels, T);
-
-/// The number of values in each class, which is named by its upper bound, and the sum of all values.
-pub(super) type Classes = (Vec<(f64, u64)>, f64);
 
 /// The page that is being written.
 pub(super) struct Page<'p> {
@@ -66,14 +62,6 @@ impl<'p> Page<'p> {
 /// Labels from texts.
 pub(super) fn labels(labels: &[(&'static str, &str)]) -> Labels {
     labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect()
-}
-
-/// Durations as multiples of a unit.
-pub(super) fn classes_in(unit: Duration, durations: &Durations) -> Classes {
-    let in_unit = |duration: Duration| duration.div_duration_f64(unit);
-    let classes =
-        durations.classes.iter().map(|(bound, count)| (bound.map_or(f64::INFINITY, in_unit), *count));
-    (classes.collect(), in_unit(durations.sum))
 }
 
 /// A boolean as a label.

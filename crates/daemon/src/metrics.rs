@@ -6,10 +6,12 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::time::Duration;
 
 use prometheus_client::encoding::{EncodeGaugeValue, EncodeLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
+use runtime::Durations;
 
 pub use prometheus_client::collector::Collector;
 pub use prometheus_client::encoding::DescriptorEncoder;
@@ -20,6 +22,17 @@ pub use prometheus_client::registry::Registry;
 
 /// Label names and values.
 pub type Labels = Vec<(&'static str, String)>;
+
+/// The number of values in each class, which is named by its upper bound, and the sum of all values.
+pub type Classes = (Vec<(f64, u64)>, f64);
+
+/// Durations as multiples of a unit.
+pub fn classes_in(unit: Duration, durations: &Durations) -> Classes {
+    let in_unit = |duration: Duration| duration.div_duration_f64(unit);
+    let classes =
+        durations.classes.iter().map(|(bound, count)| (bound.map_or(f64::INFINITY, in_unit), *count));
+    (classes.collect(), in_unit(durations.sum))
+}
 
 /// Writes a gauge: one line for each set of labels.
 pub fn write_gauge<L: EncodeLabelSet, V: EncodeGaugeValue>(
@@ -55,7 +68,7 @@ pub fn write_histogram<L: EncodeLabelSet>(
     page: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    lines: impl IntoIterator<Item = (L, (Vec<(f64, u64)>, f64))>,
+    lines: impl IntoIterator<Item = (L, Classes)>,
 ) -> fmt::Result {
     let mut histogram = page.encode_descriptor(name, help, None, MetricType::Histogram)?;
     let no_exemplars: Option<&HashMap<usize, Exemplar<Labels, f64>>> = None;
