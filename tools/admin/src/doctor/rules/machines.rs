@@ -1,7 +1,9 @@
 //! Rules about single processes: disks, clocks, certificates, failing tasks and permissions.
 
 use diagnostics::{Certificate, Diagnostics, FailingTask};
+use protocol::body::RaftStatusBody;
 use protocol::perm;
+use raft_rules::{Obstacle, Quorum, Rank, successors};
 
 use super::{Exam, name_servers};
 use crate::doctor::finding::Severity::{Error, Note, Warning};
@@ -100,8 +102,8 @@ fn slowness(exam: &mut Exam<'_>, broker: &Broker, process: &Process, diagnostics
         finding
             .advice("find what else uses the disk, or replace it.")
             .on_host(host(&process.address), "iostat -x 1 5");
-        if process.raft.as_ref().is_some_and(|raft| raft.ready) {
-            finding.mqadmin("transferLeader", &[("-b", &process.address)]);
+        if let Some(node) = successor(broker, process, diagnostics) {
+            finding.mqadmin("transferLeader", &[("-b", &process.address), ("-i", &node)]);
         }
     }
     for (reason, ago_ms) in others {
@@ -113,6 +115,25 @@ fn slowness(exam: &mut Exam<'_>, broker: &Broker, process: &Process, diagnostics
         exam.add(Warning.once(reason != "stalls"), "machine-unhealthy", subject(broker, process), summary)
             .advice("see its log, and docs/operate/recovery.md, \"An unhealthy machine\".");
     }
+}
+
+/// The replica to which the rank would have this process hand over, if it leads with a slow disk.
+fn successor<'a>(broker: &Broker, process: &'a Process, diagnostics: &Diagnostics) -> Option<&'a str> {
+    let healthy_rank = |status: &RaftStatusBody| {
+        [Rank::Healthy, Rank::Preferred].into_iter().find(|rank| rank.to_string() == status.rank)
+    };
+    // A leader that still ranks as preferred would get the leadership back at once.
+    let status =
+        process.raft.as_ref().filter(|own| own.ready && healthy_rank(own) != Some(Rank::Preferred))?;
+    let voters = Vec::from_iter(status.peers.iter().filter(|peer| peer.is_voter));
+    let others = (0..).zip(&voters).filter_map(|(place, peer)| {
+        let replica = broker.replica(&peer.node).filter(|_| peer.node != status.node)?;
+        let keeps_up = peer.alive == "yes" && !diagnostics.replication.behind_ms.contains_key(&peer.node);
+        let is_slow = replica.diagnostics.as_ref().is_some_and(|own| own.disk.slow_seconds >= SLOW_SECONDS);
+        Some((place, healthy_rank(replica.raft.as_ref()?).filter(|_| keeps_up && !is_slow)?))
+    });
+    let best = successors(Some(Obstacle::SlowDisk), false, &Vec::from_iter(others), Quorum::of(voters.len()));
+    best.first().map(|(place, _)| voters[*place as usize].node.as_str())
 }
 
 /// The machine of a refused leader is sound. The trouble is over once a leader with the same name servers serves.

@@ -2,6 +2,7 @@
 
 mod messages;
 mod pods;
+mod slow_disks;
 mod tiered_storage;
 
 use diagnostics::{
