@@ -52,6 +52,7 @@ mod message;
 mod offset_file;
 mod offsets;
 mod pop;
+mod probe;
 mod process_queue;
 mod producer;
 mod pull_consumer;
@@ -99,9 +100,11 @@ pub use routes::Routes;
 pub use runtime::Runtime;
 pub use transaction::{Transaction, TransactionProducer};
 
-// For `mqadmin` and the benchmarks. Applications get no promise for hidden items.
+// For `mqadmin`, the console and the benchmarks. Applications get no promise for hidden items.
 #[doc(hidden)]
 pub use allocation::allocate_averagely;
+#[doc(hidden)]
+pub use probe::Probe;
 #[doc(hidden)]
 pub use retry::Failure;
 

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use protocol::body::{Body, MessageQueue, TopicRouteData};
 use protocol::header::{GetTopicConfigRequestHeader, route_request};
 use protocol::json::Json;
-use protocol::own_fields::{DOWN_BROKERS, FORGOTTEN_BROKERS};
+use protocol::own_fields::{DOWN_BROKERS, FORGOTTEN_BROKERS, REAL_LEADER};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
 use remoting::RemotingClient;
 use tokio::sync::{Notify, OnceCell, watch};
@@ -68,6 +68,8 @@ pub struct Routes {
     name_servers: Vec<String>,
     /// The name server that answered last.
     current: AtomicUsize,
+    /// Whether routes name a Raft group's leader. Otherwise they name the group's address, as those of RocketMQ's clients do.
+    pub(crate) wants_leaders: AtomicBool,
     call_timeout: Duration,
     topics_max: usize,
     table: RwLock<Table>,
@@ -85,6 +87,7 @@ impl Routes {
             remoting,
             name_servers: config.name_servers.clone(),
             current: AtomicUsize::new(0),
+            wants_leaders: AtomicBool::new(true),
             call_timeout: config.call_timeout,
             topics_max: config.routes_max.max(1),
             table: RwLock::default(),
@@ -342,7 +345,8 @@ impl Routes {
 
     async fn ask(&self, topic: &str) -> Shared {
         let request = route_request(topic).with_ext(DOWN_BROKERS, "true").with_ext(FORGOTTEN_BROKERS, "true");
-        let answer = self.ask_impatiently(request).await?;
+        let wants_leader = if self.wants_leaders.load(Ordering::Relaxed) { "true" } else { "false" };
+        let answer = self.ask_impatiently(request.with_ext(REAL_LEADER, wants_leader)).await?;
         let peer = || "name server".to_owned();
         match answer.response_code() {
             Some(ResponseCode::Success) => {

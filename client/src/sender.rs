@@ -48,6 +48,8 @@ pub(crate) enum Purpose {
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     topic: Text,
+    /// The topic from which a broker creates `topic` if it lacks it.
+    default_topic: Text,
     properties: Text,
     body: Bytes,
     flag: i32,
@@ -68,6 +70,10 @@ impl Outgoing {
             self.sys_flag |= sys_flag::TRANSACTION_PREPARED;
         }
         Self { purpose, ..self }
+    }
+
+    pub(crate) fn inheriting_from(self, default_topic: &str) -> Self {
+        Self { default_topic: default_topic.into(), ..self }
     }
 
     /// The id of the only message, or of the first.
@@ -112,6 +118,7 @@ impl Sender {
         let (body, sys_flag) = self.compress(message.body);
         Ok(Outgoing {
             topic: message.topic.into(),
+            default_topic: Text::from_static(topic::AUTO_CREATE),
             properties: message.properties.to_text().into(),
             body,
             flag: message.flag,
@@ -150,6 +157,7 @@ impl Sender {
         self.check(&topic, body.len())?;
         Ok(Outgoing {
             topic: topic.into(),
+            default_topic: Text::from_static(topic::AUTO_CREATE),
             properties: Text::new(),
             body: body.freeze(),
             flag: 0,
@@ -327,7 +335,7 @@ impl Sender {
         let header = SendMessageRequestHeader {
             producer_group: self.config.group.as_str().into(),
             topic: outgoing.topic.clone(),
-            default_topic: Text::from_static(topic::AUTO_CREATE),
+            default_topic: outgoing.default_topic.clone(),
             default_topic_queue_nums: self.config.default_topic_queue_nums,
             queue_id: queue.queue_id,
             sys_flag: outgoing.sys_flag,

@@ -60,11 +60,11 @@ impl Sender {
         Ok((topic, queue))
     }
 
-    /// The topic to create. Retry topics are always created; others inherit from the default topic, where that is allowed.
+    /// The topic to create. Retry topics and the probe's are always created; others inherit from the default topic, where that is allowed.
     fn missing_topic(&self, config: &Config, message: &IncomingMessage<'_>) -> NotSent {
         let header = message.header;
         let unit = if header.unit_mode == Some(true) { sys_flag::topic::UNIT } else { 0 };
-        if topic::is_retry(header.topic) {
+        if topic::is_retry(header.topic) || header.topic == topic::PROBE {
             let sys_flag = if unit != 0 { sys_flag::topic::UNIT_SUBSCRIPTION } else { 0 };
             let created = TopicConfig::new(header.topic, 1, 1, perm::READ | perm::WRITE);
             return NotSent::Needs(TopicConfig { topic_sys_flag: sys_flag, ..created });

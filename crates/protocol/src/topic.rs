@@ -22,6 +22,8 @@ pub const SYSTEM_GROUP_PREFIX: &str = "CID_RMQ_SYS_";
 pub const REVIVE_GROUP: &str = "CID_RMQ_SYS_REVIVE_GROUP";
 /// The reserved group whose offset in a dead-letter topic is that of the first open dead letter. RocketMQ does not have it.
 pub const DEAD_LETTERS_GROUP: &str = "CID_RMQ_SYS_DEAD_LETTERS";
+/// The group that sends and reads the messages of [`PROBE`]. It has no members and no offsets. RocketMQ does not have it.
+pub const PROBE_GROUP: &str = "CID_RMQ_SYS_PROBE";
 
 /// Topics that are created at the first send inherit from this one.
 pub const AUTO_CREATE: &str = "TBW102";
@@ -45,6 +47,8 @@ pub const OFFSET_MOVED_EVENT: &str = "OFFSET_MOVED_EVENT";
 pub const TIMER: &str = "rmq_sys_wheel_timer";
 /// Copies of popped messages whose segments retention needs. RocketMQ does not have it.
 pub const POP_COPIES: &str = "rmq_sys_POP_COPIES";
+/// The messages with which consoles measure availability. RocketMQ does not have it.
+pub const PROBE: &str = "rmq_sys_PROBE";
 /// The topic in which RocketMQ logs pops; the cluster's name follows.
 pub const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
 /// The suffix of a cluster's reply topic.

@@ -11,6 +11,9 @@ networkPolicy:
 metrics:
   enabled: true
 
+console:
+  probe: true
+
 nameServer:
   replicas: 3
 

@@ -168,6 +168,8 @@ console:
   # Names under which browsers call the console, for instance through an ingress.
   hostNames: []
   readOnly: false
+  # Whether the console measures availability, with one message a second to each broker name.
+  probe: false
   resources:
     # The console needs about 200 MiB at 10,000 topics.
     requests: { cpu: 20m, memory: 256Mi }

@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Server;
-use crate::{metrics, watch};
+use crate::{metrics, probe, watch};
 
 /// Names the name servers when neither option nor file does.
 const NAMESRV_VARIABLE: &str = "NAMESRV_ADDR";
@@ -77,6 +77,9 @@ fn serve(arguments: &Arguments) -> Result<(), ConsoleError> {
         let console =
             Console::start(&config.console.namesrv_addr, tls.client().cloned(), config.credentials());
         watch::start(&console, &tasks);
+        if config.console.probe {
+            probe::start(&console, &tasks)?;
+        }
         let network = tls.over(&Network::Tcp);
         let server = Server::start(config.address(), &network, console.clone(), gate, &tasks)?;
         if let Some(address) = config.metrics_address() {

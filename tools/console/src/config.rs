@@ -46,7 +46,9 @@ daemon::settings! {
         /// Semicolon-separated host names under which the console may be accessed, in addition to IP addresses and
         /// localhost.
         host_names: String = String::new(), "hostNames", semicolons;
-        /// `PROM` serves the findings of `mqadmin doctor` as Prometheus metrics over HTTP; `DISABLE` turns the endpoint off.
+        /// Whether the console measures availability: once a second, it sends a message to each broker name and reads it back.
+        probe: bool = false, "probeEnable", important;
+        /// `PROM` serves the findings of `mqadmin doctor` and the results of the probe as Prometheus metrics over HTTP; `DISABLE` turns the endpoint off.
         metrics_exporter: MetricsExporter = MetricsExporter::Disable, "metricsExporterType";
         /// IP address of the Prometheus metrics endpoint. If empty, all interfaces.
         metrics_host: String = String::new(), "metricsPromExporterHost";

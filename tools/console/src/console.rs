@@ -5,12 +5,14 @@ use std::sync::Arc;
 use admin::session::Session;
 use auth::Credentials;
 use client::{Client, ClientTls, Message, MessageQueue, Producer, ProducerConfig, SendResult};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::answers::LastAnswers;
 use crate::error::ConsoleError;
 use crate::hangs::Hangs;
 use crate::pages::{Directory, Readers, Resent};
+use crate::probe::Results;
 use crate::watch::{Watched, now_ms};
 
 /// The console's producer group.
@@ -27,6 +29,8 @@ pub(crate) struct Console {
     pub started: i64,
     /// The state of the cluster, as the background work polled it last.
     pub watched: Watched,
+    /// The results of the probe; empty while it is off.
+    pub probed: Mutex<Results>,
     /// Topics and groups with their configuration.
     pub directory: Directory,
     /// The last answers of each broker.
@@ -53,6 +57,7 @@ impl Console {
             started: now_ms(),
             session,
             watched: Watched::default(),
+            probed: Mutex::default(),
             directory: Directory::default(),
             answers: LastAnswers::default(),
             readers: Readers::default(),

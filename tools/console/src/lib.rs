@@ -2,8 +2,9 @@
 //!
 //! `mqconsole` is a client like any other: it sends name servers and brokers the requests of RocketMQ's own tools, so that it also works
 //! with Java clusters. `http` receives the browsers' requests and decides which to serve, `watch` polls the cluster and keeps the results,
-//! `pages` answers each page's requests with JSON. The pages themselves are in `web/`, written by hand and built into the binary. Always
-//! true: only a POST changes anything, and it comes from a page of this console and a user with the permission to change things.
+//! `probe` measures availability, and `pages` answers each page's requests with JSON. The pages themselves are in `web/`, written by hand
+//! and built into the binary. Always true: apart from the probe's messages, only a POST changes anything, and it comes from a page of this
+//! console and a user with the permission to change things.
 
 mod answers;
 mod command;
@@ -14,6 +15,7 @@ mod hangs;
 mod http;
 mod metrics;
 mod pages;
+mod probe;
 mod refusal;
 mod role;
 #[cfg(test)]

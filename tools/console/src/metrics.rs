@@ -1,12 +1,15 @@
-//! The page for Prometheus: the findings of the last checkup.
+//! The page for Prometheus: the findings of the last checkup, and the results of the probe.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use admin::doctor::Severity;
-use daemon::metrics::{Collector, DescriptorEncoder, Labels, Registry, write_gauge};
+use daemon::metrics::{
+    Collector, DescriptorEncoder, Labels, Registry, classes_in, write_counter, write_gauge, write_histogram,
+};
 use daemon::{MetricsServer, Tasks};
 use net::Network;
 
@@ -25,6 +28,7 @@ pub(crate) fn start(
 ) -> Result<(), ConsoleError> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(FindingMetrics(Arc::clone(console))));
+    registry.register_collector(Box::new(ProbeMetrics(Arc::clone(console))));
     let server = MetricsServer::start(address, network, registry, tasks)?;
     tracing::info!(address = %server.local_addr(), "serving metrics");
     Ok(())
@@ -65,6 +69,42 @@ impl Collector for FindingMetrics {
             "trireme_doctor_last_check_timestamp_seconds",
             "time of the last check, in Unix seconds",
             at,
+        )
+    }
+}
+
+#[derive(Debug)]
+struct ProbeMetrics(Arc<Console>);
+
+impl Collector for ProbeMetrics {
+    fn encode(&self, mut page: DescriptorEncoder<'_>) -> fmt::Result {
+        let results = self.0.probed.lock();
+        let each = || {
+            results.brokers().iter().map(|(name, probed)| {
+                (vec![("cluster", label(Some(&probed.cluster))), ("node_id", label(Some(name)))], probed)
+            })
+        };
+        let attempts = each().map(|(labels, probed)| (labels, probed.attempts));
+        write_counter(
+            &mut page,
+            "trireme_probe_attempts",
+            "attempts to send a message and read it back",
+            attempts,
+        )?;
+        let failures = each().map(|(labels, probed)| (labels, probed.failures));
+        write_counter(
+            &mut page,
+            "trireme_probe_failures",
+            "attempts that failed, or took over a second",
+            failures,
+        )?;
+        let times =
+            each().map(|(labels, probed)| (labels, classes_in(Duration::from_secs(1), &probed.times.read())));
+        write_histogram(
+            &mut page,
+            "trireme_probe_duration_seconds",
+            "time from a send until its message was read",
+            times,
         )
     }
 }

@@ -70,6 +70,9 @@ spec:
             - --set=makeUsersFile=true
             {{- end }}
             - --set=readOnly={{ .Values.console.readOnly }}
+            {{- if .Values.console.probe }}
+            - --set=probeEnable=true
+            {{- end }}
             - --set=hostNames={{ join ";" $hosts }}
             {{- with $metricsPort }}
             {{- include "trireme.metricsSettings" . | nindent 12 }}

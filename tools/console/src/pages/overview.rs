@@ -9,6 +9,7 @@ use crate::answers::{Late, PATIENCE};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::topics::{Kind, own_names};
+use crate::probe::Availability;
 use crate::refusal::cause;
 use crate::role::Role;
 use crate::watch::{ClusterView, Event, Findings, GroupView, Notice, Point};
@@ -27,6 +28,8 @@ pub(super) struct Overview {
     events: Vec<Event>,
     /// Messages a second in and out, by broker name.
     traffic: BTreeMap<String, Vec<Point>>,
+    /// `None` without the probe.
+    availability: Option<Availability>,
     groups: Vec<Sketched>,
     /// `None` until a broker has answered.
     topic_count: Option<usize>,
@@ -77,6 +80,7 @@ pub(super) async fn show(console: &Console, role: Role) -> Result<Overview, Cons
             .iter()
             .map(|(name, series)| (name.clone(), series.fine()))
             .collect(),
+        availability: console.probed.lock().availability(),
         groups: groups.collect(),
         topic_count,
         group_count,

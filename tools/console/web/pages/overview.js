@@ -7,7 +7,7 @@ import { heard, t } from "../language.js";
 import { lag, missing, section, to, unless } from "../parts.js";
 import { ageOf, ask } from "../server.js";
 import { table } from "../table.js";
-import { count, several, span } from "../text.js";
+import { count, moment, several, span } from "../text.js";
 import { events, marks, replicas, tiered } from "./replicas.js";
 
 /** How old the list of brokers is, when no name server answered the last look. */
@@ -30,6 +30,23 @@ function sum(traffic) {
   });
 }
 
+/** The share of successful attempts. It is rounded down, so that no failure hides behind 100 %. */
+const share = ({ attempts, failures }) => (attempts > 0 ? `${(Math.floor((1e5 * (attempts - failures)) / attempts) / 1e3).toFixed(3)} %` : count(null));
+
+/** The results of the probe. */
+function availability({ brokers, points }, route) {
+  return section(t("Availability"),
+    h("div", { class: "pair" }, chart({ points, names: [t("ms from end to end")] }), chart({ points, names: [null, t("failed probes / s")] })),
+    table([
+      { name: t("Broker"), by: (broker) => broker.name, of: (broker) => h("a", { href: to("broker", broker.name) }, broker.name) },
+      { name: t("Availability"), kind: "number", by: (broker) => -broker.failures / Math.max(broker.attempts, 1), of: share },
+      { name: t("Probes"), kind: "number", by: (broker) => broker.attempts, of: (broker) => count(broker.attempts) },
+      { name: t("Failures"), kind: "number", by: (broker) => broker.failures, of: (broker) => count(broker.failures) },
+      { name: "", kind: "wide", of: (broker) => (broker.is_open ? broker.problem : t("closed to producers")) },
+    ], brokers),
+    h("small", {}, t("Recorded since the console started at {0}.", moment(route.started))));
+}
+
 export default function overview(route) {
   return {
     title: t("Overview"),
@@ -41,6 +58,7 @@ export default function overview(route) {
           data.checked && t("; checked {0} ago", span(ageOf(data.checked))), age(data.cluster))),
       data.headline && findings(data),
       chart({ points: sum(data.traffic), names: [t("in / s"), t("out / s")], marks: marks(data) }),
+      data.availability && availability(data.availability, route),
       section(t("Brokers"), missing(data.late), data.cluster.brokers.map((one) => replicas(route, one, data))),
       tiered(data),
       h("div", { class: "pair" },

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use crate::browser::Browser;
 use crate::servers::Servers;
 
-fn metrics(port: u16) -> String {
+pub fn metrics(port: u16) -> String {
     let mut connection = TcpStream::connect(("127.0.0.1", port)).unwrap();
     connection.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     let mut page = String::new();

@@ -11,6 +11,7 @@ mod console_forms;
 mod console_freshness;
 mod console_messages;
 mod console_passwords;
+mod console_probe;
 mod console_roles;
 mod console_sessions;
 mod console_users;

@@ -50,8 +50,14 @@ pub(super) fn check(exam: &mut Exam<'_>) {
         matches!(one.kind, RefusalKind::Login | RefusalKind::OtherMachine)
             || one.ago_ms < exam.patience_ms * 2
     };
+    // The consoles' probe meets every outage, and its own alert reports that. What is wrong with its user is still a finding.
+    let is_of_probe = |one: &Refusal| {
+        one.topic == topic::PROBE && !matches!(one.kind, RefusalKind::Login | RefusalKind::OldPassword)
+    };
     let mut all = BTreeMap::<_, Vec<_>>::new();
-    for (server, one) in of_brokers.chain(of_name_servers).filter(|(_, one)| is_current(one)) {
+    for (server, one) in
+        of_brokers.chain(of_name_servers).filter(|(_, one)| is_current(one) && !is_of_probe(one))
+    {
         all.entry((one.kind, key(server, one))).or_default().push((server, one));
     }
     for ((kind, _), mut refusals) in all {

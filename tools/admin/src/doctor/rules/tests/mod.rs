@@ -190,6 +190,19 @@ fn the_refusals_of_failovers_are_no_finding_and_lasting_ones_end_with_their_caus
 }
 
 #[test]
+fn a_refused_probe_is_a_finding_only_if_its_user_is_the_cause() {
+    for (kind, expected) in [
+        (RefusalKind::Transient, vec![]),
+        (RefusalKind::Disallowed, vec![]),
+        (RefusalKind::Login, vec![(Warning, "refused-logins")]),
+    ] {
+        let topic = protocol::topic::PROBE.to_owned();
+        let refusal = Refusal { kind, topic, seconds: 50, lasted_ms: 50_000, ..Refusal::default() };
+        assert_eq!(rules(|broker| diagnostics(broker).other_refusals.push(refusal)), expected);
+    }
+}
+
+#[test]
 fn messages_for_a_topic_that_is_spelt_like_an_empty_one_are_a_warning() {
     let sent_to = |name: &str| {
         rules(|broker| {

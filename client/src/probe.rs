@@ -1,0 +1,91 @@
+//! A round trip through one broker name: a send, and a pull of that message. The console measures availability with it.
+//!
+//! Always true: a probe sends no heartbeat and commits no offset. So brokers list no client for it, a planned stop does not wait for
+//! it, and it has no lag and no retry topic.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use protocol::body::MessageQueue;
+use protocol::header::PullMessageRequestHeader;
+use protocol::message::MessageExt;
+use protocol::sys_flag::pull as pull_flag;
+use protocol::topic::{PROBE, PROBE_GROUP};
+use protocol::{RemotingCommand, RequestCode};
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::config::ProducerConfig;
+use crate::consumer::assigned::signed;
+use crate::error::ClientError;
+use crate::message::Message;
+use crate::sender::{Sender, Target};
+
+/// RocketMQ's producers close a connection on which a send has timed out. Source: RocketMQ 5.3.3 `sendMsgTimeout`.
+const RECONNECT_AFTER: Duration = Duration::from_secs(3);
+
+/// Makes round trips through the addresses that RocketMQ's clients use.
+#[derive(Debug)]
+pub struct Probe {
+    sender: Sender,
+    /// By broker name, since when no round trip has succeeded on the present connection.
+    failing_since: Mutex<BTreeMap<String, Instant>>,
+}
+
+impl Probe {
+    /// A round trip follows a failover for up to `budget`. The client must be new, and serve nothing else: its routes will name the
+    /// address of a Raft group in place of the leader.
+    pub fn new(client: &Client, budget: Duration) -> Self {
+        client.routes().wants_leaders.store(false, Ordering::Relaxed);
+        let config = ProducerConfig {
+            send_timeout: budget,
+            default_topic_queue_nums: 1,
+            ..ProducerConfig::new(PROBE_GROUP)
+        };
+        Self { sender: Sender::new(client.core().clone(), config), failing_since: Mutex::default() }
+    }
+
+    /// Sends a small message to a broker name, and returns the body of the message that it pulls from the acknowledged offset.
+    pub async fn round_trip(&self, cluster: &str, broker: &str, body: &str) -> Result<Vec<u8>, ClientError> {
+        let began = Instant::now();
+        self.leave_silent_connection(broker, began);
+        // RocketMQ's brokers do not know the topic. They create it from the cluster's topic, also without `autoCreateTopicEnable`.
+        let outgoing = self.sender.prepare(Message::new(PROBE, body.to_owned()))?.inheriting_from(cluster);
+        let sent =
+            self.sender.deliver(&outgoing, Target::Queue(&MessageQueue::new(PROBE, broker, 0))).await?;
+        let left = self.sender.config.send_timeout.saturating_sub(began.elapsed());
+        let header = PullMessageRequestHeader {
+            consumer_group: PROBE_GROUP.into(),
+            topic: PROBE.into(),
+            queue_id: sent.queue.queue_id,
+            queue_offset: signed(sent.queue_offset),
+            max_msg_nums: 1,
+            // A broker may acknowledge a message before consumers can see it.
+            sys_flag: pull_flag::build(false, true, true, false),
+            suspend_timeout_millis: i64::try_from(left.as_millis()).unwrap_or(i64::MAX),
+            subscription: Some("*".into()),
+            ..PullMessageRequestHeader::default()
+        };
+        let pull = RemotingCommand::request_with(RequestCode::PullMessage, &header);
+        let response = self.sender.core.ask_leader((broker, PROBE), pull, left).await?;
+        self.failing_since.lock().remove(broker);
+        Ok(MessageExt::decode(&response.body)?.body.to_vec())
+    }
+
+    /// A connection to a virtual IP may get no reset when that address moves, and the route does not change either.
+    fn leave_silent_connection(&self, broker: &str, now: Instant) {
+        let since = *self.failing_since.lock().entry(broker.to_owned()).or_insert(now);
+        if now - since < RECONNECT_AFTER {
+            return;
+        }
+        self.failing_since.lock().insert(broker.to_owned(), now);
+        let core = &self.sender.core;
+        if let Some(connection) =
+            core.routes.master(broker).and_then(|address| core.remoting.connected(&address))
+        {
+            connection.close();
+        }
+    }
+}

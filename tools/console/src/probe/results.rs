@@ -1,0 +1,228 @@
+//! The broker names that the probe visits, and the outcomes of its attempts.
+//!
+//! Always true: a broker name that an operator has closed to producers gets no message, so a drain sees it fall quiet. A name that
+//! vanishes while it is open is probed, and fails, for as long as the doctor calls it lost.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use client::{MASTER_ID, TopicRouteData};
+use protocol::perm;
+use runtime::Histogram;
+use serde::Serialize;
+
+use crate::watch::{Point, Series};
+
+const BOUNDS_US: &[u64] =
+    &[1_000, 2_000, 5_000, 10_000, 20_000, 30_000, 50_000, 100_000, 250_000, 500_000, 1_000_000];
+/// A checkup that begins so long after a broker name was last in a route knows whether that name is lost, or was removed.
+const JUDGED_AFTER_MS: i64 = 30_000;
+
+/// How one attempt ended.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// The message came back after this time.
+    Success(Duration),
+    Failure(String),
+    /// The broker refuses the console's user, as it does during a change of passwords. That says nothing about applications.
+    Denied(String),
+}
+
+/// What the probe knows.
+#[derive(Debug, Default)]
+pub(crate) struct Results {
+    brokers: BTreeMap<String, Probed>,
+    /// Of each round: its slowest success in milliseconds, and its failures.
+    rounds: Series,
+}
+
+/// One broker name.
+#[derive(Debug)]
+pub(crate) struct Probed {
+    pub cluster: String,
+    pub attempts: u64,
+    pub failures: u64,
+    /// The times of the successes.
+    pub times: Histogram,
+    is_open: bool,
+    /// When it was last in a route, in milliseconds since 1970.
+    listed: i64,
+    /// Why the last attempt was no success.
+    problem: Option<String>,
+}
+
+/// The results as the overview shows them.
+#[derive(Debug, Serialize)]
+pub(crate) struct Availability {
+    brokers: Vec<BrokerAvailability>,
+    points: Vec<Point>,
+}
+
+#[derive(Debug, Serialize)]
+struct BrokerAvailability {
+    name: String,
+    is_open: bool,
+    attempts: u64,
+    failures: u64,
+    problem: Option<String>,
+}
+
+impl Results {
+    /// The broker names, with their counts.
+    pub fn brokers(&self) -> &BTreeMap<String, Probed> {
+        &self.brokers
+    }
+
+    /// `None` if the probe is off, or knows no broker.
+    pub fn availability(&self) -> Option<Availability> {
+        let brokers = self.brokers.iter().map(|(name, probed)| BrokerAvailability {
+            name: name.clone(),
+            is_open: probed.is_open,
+            attempts: probed.attempts,
+            failures: probed.failures,
+            problem: probed.problem.clone(),
+        });
+        (!self.brokers.is_empty())
+            .then(|| Availability { brokers: brokers.collect(), points: self.rounds.fine() })
+    }
+
+    /// The broker names to probe now, each with its cluster.
+    pub(super) fn targets(&self) -> Vec<(String, String)> {
+        let open = self.brokers.iter().filter(|(_, probed)| probed.is_open);
+        open.map(|(name, probed)| (name.clone(), probed.cluster.clone())).collect()
+    }
+
+    /// Notes the route of a topic that every broker has.
+    pub(super) fn note_route(&mut self, route: &TopicRouteData, now: i64) {
+        let permissions = route.queue_datas.iter().map(|queues| (&queues.broker_name, queues.perm));
+        let permissions = BTreeMap::from_iter(permissions);
+        for broker in &route.broker_datas {
+            let is_writable = permissions.get(&broker.broker_name).is_some_and(|own| perm::is_writable(*own));
+            let new = || Probed::new(&broker.cluster, is_writable);
+            let probed = self.brokers.entry(broker.broker_name.clone()).or_insert_with(new);
+            probed.listed = now;
+            // A name server may take the write permission from a name that has lost its master. No operator has closed that name.
+            if broker.broker_addrs.contains_key(&MASTER_ID) {
+                probed.is_open = is_writable;
+            }
+        }
+    }
+
+    /// Notes the broker names, with their clusters, that the checkup of the time `checked` has found lost.
+    pub(super) fn note_lost(&mut self, lost: &BTreeMap<&str, &str>, checked: i64) {
+        self.brokers
+            .retain(|name, probed| checked < probed.listed + JUDGED_AFTER_MS || lost.contains_key(&**name));
+        for (name, cluster) in lost {
+            self.brokers.entry((*name).to_owned()).or_insert_with(|| Probed::new(cluster, true));
+        }
+    }
+
+    /// Notes the outcomes, by broker name, of the attempts that began at the time `at`.
+    pub(super) fn note_round(&mut self, at: i64, outcomes: impl IntoIterator<Item = (String, Outcome)>) {
+        let mut round = Point(at, Point::UNKNOWN, 0.0);
+        for (broker, outcome) in outcomes {
+            match outcome {
+                Outcome::Success(took) => round.1 = round.1.max(took.as_secs_f32() * 1_000.0),
+                Outcome::Failure(_) => round.2 += 1.0,
+                Outcome::Denied(_) => {}
+            }
+            if let Some(probed) = self.brokers.get_mut(&broker) {
+                probed.note(&broker, outcome);
+            }
+        }
+        self.rounds.add(round);
+    }
+}
+
+impl Probed {
+    fn new(cluster: &str, is_open: bool) -> Self {
+        let (cluster, times) = (cluster.to_owned(), Histogram::new(BOUNDS_US));
+        Self { cluster, attempts: 0, failures: 0, times, is_open, listed: 0, problem: None }
+    }
+
+    fn note(&mut self, broker: &str, outcome: Outcome) {
+        let problem = match outcome {
+            Outcome::Success(took) => {
+                self.attempts += 1;
+                self.times.add(took);
+                None
+            }
+            Outcome::Failure(problem) => {
+                self.attempts += 1;
+                self.failures += 1;
+                Some(problem)
+            }
+            Outcome::Denied(problem) => Some(problem),
+        };
+        match (&self.problem, &problem) {
+            (None, Some(problem)) => tracing::warn!(broker, %problem, "the probe fails"),
+            (Some(_), None) => tracing::info!(broker, "the probe succeeds again"),
+            _ => {}
+        }
+        self.problem = problem;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use client::{BrokerData, QueueData};
+
+    use super::*;
+
+    /// A route with these broker names, each with its permission and the id of its only process.
+    fn route(brokers: &[(&str, i32, i64)]) -> TopicRouteData {
+        let mut route = TopicRouteData::default();
+        for &(name, perm, id) in brokers {
+            let broker_name = name.to_owned();
+            route.queue_datas.push(QueueData {
+                broker_name: broker_name.clone(),
+                perm,
+                ..QueueData::default()
+            });
+            let broker_addrs = [(id, format!("{name}:1"))].into();
+            route.broker_datas.push(BrokerData { broker_name, broker_addrs, ..BrokerData::default() });
+        }
+        route
+    }
+
+    fn targets(results: &Results) -> Vec<String> {
+        results.targets().into_iter().map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn a_closed_name_is_left_alone_and_one_without_a_master_is_not() {
+        let mut results = Results::default();
+        results.note_route(&route(&[("a", 6, 0), ("b", 6, 0), ("c", 4, 0)]), 1_000);
+        assert_eq!(targets(&results), ["a", "b"]);
+        results.note_route(&route(&[("a", 4, 0), ("b", 4, 1), ("c", 6, 0)]), 2_000);
+        assert_eq!(targets(&results), ["b", "c"]);
+    }
+
+    #[test]
+    fn a_name_that_vanishes_is_probed_until_a_checkup_no_longer_misses_it() {
+        let mut results = Results::default();
+        results.note_route(&route(&[("open", 6, 0), ("retired", 4, 0)]), 100_000);
+        results.note_lost(&BTreeMap::new(), 101_000);
+        assert_eq!(targets(&results), ["open"]);
+        results.note_lost(&[("open", "C"), ("retired", "C"), ("unseen", "C")].into(), 200_000);
+        assert_eq!(targets(&results), ["open", "unseen"]);
+        results.note_lost(&BTreeMap::new(), 300_000);
+        assert!(results.availability().is_none());
+    }
+
+    #[test]
+    fn a_denial_is_shown_and_counts_neither_as_a_success_nor_as_a_failure() {
+        let mut results = Results::default();
+        results.note_route(&route(&[("a", 6, 0)]), 0);
+        let success = Outcome::Success(Duration::from_millis(250));
+        let outcomes = [success, Outcome::Failure("down".to_owned()), Outcome::Denied("who?".to_owned())];
+        for (at, outcome) in (1..).zip(outcomes) {
+            results.note_round(at, [("a".to_owned(), outcome)]);
+        }
+        let expected = serde_json::json!({
+            "brokers": [{"name": "a", "is_open": true, "attempts": 2, "failures": 1, "problem": "who?"}],
+            "points": [[1, 250.0, 0.0], [2, null, 1.0], [3, null, 0.0]],
+        });
+        assert_eq!(serde_json::json!(results.availability()), expected);
+    }
+}
