@@ -1,7 +1,42 @@
 # Alerts for Prometheus. Runbook: docs/operate/alerts.md. broker/tests/serving/alerts.rs triggers each broker alert
 # and checks that it fires.
+#
+# An alert about a Raft group or a consumer group has no `instance`, so it fires once, and outlasts a change of leaders.
+# The label `rule` names the doctor's rule for the same cause, whose finding then raises no second alert.
 groups:
+  # The consoles probe each broker name once a second, so each failure stands for one second.
+  - name: trireme-availability
+    interval: 15s
+    rules:
+      - record: trireme:availability:target
+        expr: vector(0.9995)
+
+      - record: trireme:unavailability:ratio_2m
+        # The median of the running consoles. One that is cut off, or has just restarted, neither adds nor hides an outage.
+        expr: |
+          quantile by (namespace, cluster, node_id)
+            (0.5, rate(trireme_probe_failures_total[2m]) and trireme_probe_attempts_total > 0)
+
+      - record: trireme:unavailability:seconds_1h
+        expr: sum_over_time(trireme:unavailability:ratio_2m[1h:15s]) * 15
+
+      - record: trireme:availability:ratio_30d
+        expr: 1 - avg_over_time(trireme:unavailability:ratio_2m[30d])
+
+      - alert: AvailabilityAtRisk
+        # Of what the target allows in 30 days, an hour has used 2 %, or six hours 5 %. The short windows end the alert.
+        expr: |
+          trireme:unavailability:seconds_1h > 14.4 * 3600 * (1 - scalar(trireme:availability:target))
+            and avg_over_time(trireme:unavailability:ratio_2m[5m]) > 14.4 * (1 - scalar(trireme:availability:target))
+          or sum_over_time(trireme:unavailability:ratio_2m[6h:15s]) * 15 > 6 * 6 * 3600 * (1 - scalar(trireme:availability:target))
+            and avg_over_time(trireme:unavailability:ratio_2m[30m]) > 6 * (1 - scalar(trireme:availability:target))
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} was unavailable for {{ $value | humanizeDuration }}, and will miss its target at this rate"
+          description: The probe's messages failed, or took over a second. The console's overview shows the error, and mqadmin doctor the cause.
+
   - name: trireme
+    interval: 15s
     rules:
       - alert: BrokerDown
         expr: up{job="trireme-broker"} == 0
@@ -14,7 +49,7 @@ groups:
       - alert: NameServerDown
         expr: up{job="trireme-namesrv"} == 0
         for: 1m
-        labels: {severity: warning}
+        labels: {severity: warning, rule: name-server-down}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
           description: Clients use the other name servers. If all are down, clients keep their cached routes.
@@ -23,21 +58,21 @@ groups:
         # In Kubernetes, the namespace tells releases with the same broker names apart.
         expr: max by (namespace, cluster, node_id) (rocketmq_raft_has_leader) == 0
         for: 1m
-        labels: {severity: critical}
+        labels: {severity: critical, rule: no-quorum}
         annotations:
           summary: "{{ $labels.node_id }} has no leader and is not accepting messages"
           description: A majority of its replicas must be running and able to reach each other.
 
       - alert: RaftReplicaDown
-        expr: rocketmq_raft_members_alive < rocketmq_raft_members
+        expr: max by (namespace, cluster, node_id) (rocketmq_raft_members_alive < rocketmq_raft_members)
         for: 2m
-        labels: {severity: warning}
+        labels: {severity: warning, rule: replica-down}
         annotations:
           summary: "{{ $labels.node_id }} has only {{ $value }} live replicas"
           description: The group is available as long as a majority is alive. mqadmin raftStatus shows which replica is down.
 
       - alert: RaftReplicaBehind
-        expr: rocketmq_raft_member_behind_bytes > 16777216
+        expr: max by (namespace, cluster, node_id, member) (rocketmq_raft_member_behind_bytes) > 16777216
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -47,31 +82,36 @@ groups:
       - alert: RaftStandbyBehind
         expr: rocketmq_raft_standby_lag_seconds > 60
         for: 2m
-        labels: {severity: warning}
+        labels: {severity: warning, rule: standby-behind}
         annotations:
           summary: "Standby {{ $labels.node }} of {{ $labels.node_id }} is {{ $value | humanizeDuration }} behind"
           description: A take-over would lose the messages of that time. Check the link between the sites, and the standby's disk.
 
       - alert: RaftReplicaNeedsOperator
         expr: rocketmq_raft_needs_operator == 1
-        labels: {severity: warning}
+        labels: {severity: warning, rule: replica-needs-operator}
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.node_id }} is not participating in its group"
           description: Its log, and mqadmin raftStatus at this replica, show the required action.
 
       - alert: RaftReplicaDiverged
-        expr: rocketmq_raft_diverged == 1 or increase(rocketmq_raft_divergences_total[1h]) > 0
+        # What a process counts before its first scrape is no increase.
+        expr: |
+          rocketmq_raft_diverged == 1 or increase(rocketmq_raft_divergences_total[1h]) > 0
+            or (rocketmq_raft_divergences_total > 0 and on (instance) time() - rocketmq_broker_start_timestamp_seconds < 3600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.node_id }} has diverged from its group"
           description: It rebuilds its consume queues and tables automatically; mqadmin raftStatus shows the state. Its log shows what differed. Check its disk.
 
       - alert: RaftLeaderChangesOften
-        expr: increase(rocketmq_raft_failovers_total[15m]) > 3
+        # A hand-over counts only if the leader was unhealthy.
+        expr: max by (namespace, cluster, node_id) (increase(rocketmq_raft_unplanned_failovers_total[15m])) > 3
+          or sum by (namespace, cluster, node_id) (increase(rocketmq_raft_lead_given_away_total[15m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node_id }} has frequent leader changes"
-          description: The hosts or the network are overloaded, or raftElectionTimeoutMin is too low.
+          description: Its leaders fail or are unhealthy, the network is overloaded, or raftElectionTimeoutMin is too low. The logs of its replicas say which.
 
       - alert: SlaveWithoutMaster
         expr: rocketmq_ha_master_connected == 0
@@ -114,7 +154,9 @@ groups:
           description: They had expired, and a disk needed their space. Start the consumers or add disk space; delete the consumer group if it is abandoned.
 
       - alert: MessagesDeletedEarly
-        expr: increase(rocketmq_storage_deleted_early_files_total[10m]) > 0
+        expr: |
+          increase(rocketmq_storage_deleted_early_files_total[10m]) > 0
+            or (rocketmq_storage_deleted_early_files_total > 0 and on (instance) time() - rocketmq_broker_start_timestamp_seconds < 600)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is deleting unexpired messages because its disk is full"
@@ -122,7 +164,7 @@ groups:
 
       - alert: MessagesRefused
         expr: rocketmq_storage_refusing_messages == 1
-        labels: {severity: critical}
+        labels: {severity: critical, rule: disk-full}
         annotations:
           summary: "{{ $labels.instance }} is rejecting sends because its disk is full"
 
@@ -138,7 +180,7 @@ groups:
       - alert: TieredUploadsFail
         expr: rocketmq_tiered_store_upload_failing == 1
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: warning, rule: tiered-uploads-fail}
         annotations:
           summary: "uploads of {{ $labels.node_id }} to the object store are failing"
           description: Segments that are not uploaded are not deleted, so the disk fills until sends are rejected. mqadmin tieredStatus shows the error.
@@ -163,7 +205,11 @@ groups:
           description: Consumers of old messages get errors and do not advance. mqadmin tieredStatus shows the error.
 
       - alert: ConsumersBehind
-        expr: rocketmq_consumer_lag_latency_milliseconds{is_system="false"} > 600000
+        # ConsumersGone and the doctor's alerts name a cause, and replace this one.
+        expr: |
+          max by (namespace, cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds{is_system="false"}) > 600000
+            and on (namespace, cluster, consumer_group) rocketmq_consumer_connections
+            unless on (namespace, consumer_group) ALERTS{alertstate="firing", rule=~"consumer-stuck|blocked-queue|queue-not-consumed|slow-consumers"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -172,20 +218,23 @@ groups:
 
       - alert: ConsumersGone
         expr: |
-          rocketmq_consumer_lag_messages{is_system="false", is_retry="false"} > 0
-            unless on (namespace, cluster, node_id, consumer_group) rocketmq_consumer_connections
+          sum by (namespace, cluster, consumer_group) (rocketmq_consumer_lag_messages{is_system="false"}) > 0
+            unless on (namespace, cluster, consumer_group) rocketmq_consumer_connections
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: warning, rule: no-consumers}
         annotations:
-          summary: "{{ $labels.consumer_group }} has a lag of {{ $value }} on {{ $labels.topic }} and no consumers"
+          summary: "{{ $labels.consumer_group }} has a lag of {{ $value }} and no consumers"
           description: If the group is no longer used, delete it with mqadmin deleteSubGroup --force.
 
       - alert: DeadLetters
-        # A counter that has just appeared has not increased yet.
+        # The counter appears with the first dead letter of each process, and that is no increase.
         expr: |
-          (increase(rocketmq_send_to_dlq_messages_total[10m]) > 0
-            or (rocketmq_send_to_dlq_messages_total unless rocketmq_send_to_dlq_messages_total offset 10m))
-            unless on (cluster, node_id, consumer_group) rocketmq_dlq_open_messages == 0
+          max by (namespace, cluster, consumer_group, topic) (
+            (increase(rocketmq_send_to_dlq_messages_total[10m]) > 0
+              or (rocketmq_send_to_dlq_messages_total and on (instance) time() - rocketmq_broker_start_timestamp_seconds < 600)
+              or (rocketmq_send_to_dlq_messages_total unless rocketmq_send_to_dlq_messages_total offset 10m
+                unless on (instance) up offset 10m == 0))
+            unless on (namespace, cluster, node_id, consumer_group) rocketmq_dlq_open_messages == 0)
         labels: {severity: warning}
         annotations:
           summary: "messages of {{ $labels.topic }} were dead-lettered by {{ $labels.consumer_group }}"
@@ -203,9 +252,19 @@ groups:
 
   # The console exports the findings of mqadmin doctor: docs/troubleshooting.md.
   - name: trireme-doctor
+    interval: 15s
     rules:
+      - record: trireme:doctor_finding:unreported
+        # Each finding once, of all consoles whose checks are current, unless an alert above reports its cause.
+        expr: |
+          max by (namespace, cluster, severity, rule, consumer_group, topic, broker) (
+            trireme_doctor_finding{severity!="note", rule!="dead-letters"}
+              unless on (instance) time() - trireme_doctor_last_check_timestamp_seconds > 300)
+          unless on (namespace, rule, consumer_group) ALERTS{alertname="ConsumersGone"}
+          unless on (namespace, rule, broker) label_replace(ALERTS{alertname!~"Doctor.*", rule!=""}, "broker", "$1", "node_id", "(.*)")
+
       - alert: DoctorError
-        expr: trireme_doctor_finding{severity="error"} > 0
+        expr: trireme:doctor_finding:unreported{severity="error"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -213,7 +272,7 @@ groups:
           description: mqadmin doctor shows the evidence and the fix.
 
       - alert: DoctorWarning
-        expr: trireme_doctor_finding{severity="warning"} > 0
+        expr: trireme:doctor_finding:unreported{severity="warning"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -221,9 +280,11 @@ groups:
           description: mqadmin doctor shows the evidence and the fix.
 
       - alert: DoctorSilent
-        expr: up{job="trireme-console"} == 0 or time() - trireme_doctor_last_check_timestamp_seconds > 300
+        expr: |
+          count by (namespace, cluster) (up{job="trireme-console"} or trireme_doctor_last_check_timestamp_seconds)
+            unless on (namespace, cluster) time() - trireme_doctor_last_check_timestamp_seconds <= 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} reports no findings, so the other doctor alerts cannot fire"
-          description: Start the console with metricsExporterType=PROM.
+          summary: "no console reports findings, so the alerts of the doctor cannot fire"
+          description: Start a console with metricsExporterType=PROM.

@@ -278,11 +278,17 @@ impl RaftLog {
     pub fn transfer_leader(&self, to: u64, timeout: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             if to != self.replica.node {
+                self.replica.leader_signs.note_transfer(self.status.borrow().term);
                 self.replica.await_transfer();
                 self.host.run(self.changes.clone().transfer_leader(to)).await??;
             }
             self.wait_until(timeout, |status| status.leader == Some(to)).await
         })
+    }
+
+    /// The last term whose leader began to hand over, as far as this node has heard since its start.
+    pub fn last_transfer(&self) -> Option<u64> {
+        self.replica.leader_signs.last_transfer()
     }
 
     /// Lets this node vote although it lacks entries and there is no leader to catch up with. An operator decides so, when losing

@@ -70,6 +70,8 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
     )?;
     let help = "leader changes since startup";
     page.counter("rocketmq_raft_failovers", help, vec![(of_node(), failover.count)])?;
+    let help = "leader changes since startup in which the former leader did not hand over";
+    page.counter("rocketmq_raft_unplanned_failovers", help, vec![(of_node(), failover.unplanned)])?;
     let help = "divergences of this replica from its group";
     page.counter("rocketmq_raft_divergences", help, vec![(of_node(), integrity.divergences)])?;
     let help = "rebuilds of queues and tables after a divergence";

@@ -12,7 +12,11 @@ use parking_lot::Mutex;
 use protocol::ResponseCode;
 use runtime::{Durations, Histogram, Runtime};
 
-const BOUNDS_US: &[u64] = &[1_000, 3_000, 5_000, 7_000, 10_000, 100_000, 1_000_000, 2_000_000, 3_000_000];
+/// RocketMQ's bounds, and five more between 10 ms and 1 s, where latency targets lie.
+const BOUNDS_US: &[u64] = &[
+    1_000, 3_000, 5_000, 7_000, 10_000, 20_000, 30_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
+    2_000_000, 3_000_000,
+];
 
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,12 +114,12 @@ mod tests {
     }
 
     #[test]
-    fn durations_fall_into_the_classes_of_rocketmq() {
+    fn durations_fall_into_the_classes_of_rocketmq_and_those_between_them() {
         let histogram = OfCode::default().success;
-        for micros in [0, 1_000, 1_001, 3_000_000, 3_000_001] {
+        for micros in [0, 1_000, 1_001, 30_000, 3_000_000, 3_000_001] {
             histogram.add(std::time::Duration::from_micros(micros));
         }
         let counts: Vec<_> = histogram.read().classes.iter().map(|(_, count)| *count).collect();
-        assert_eq!(counts, [2, 1, 0, 0, 0, 0, 0, 0, 1, 1]);
+        assert_eq!(counts, [2, 1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 1]);
     }
 }

@@ -2,9 +2,9 @@
 //! cause occurs. Prometheus' own `promtool` evaluates the alerts (the variable PROMTOOL has its path), so
 //! those tests run only with `--ignored`.
 
-use crate::figures::{PAGE, page, sum};
+use crate::figures::{PAGE, page, page_at, sum};
 use crate::support::{Served, pull_header, send_request, start, start_in, until_asked};
-use crate::trio::{SMALL_FILES, Trio};
+use crate::trio::{SMALL_FILES, Trio, host};
 use broker::{Broker, Config, Start};
 use doubles::MemDisk;
 use net::Network;
@@ -15,7 +15,7 @@ use protocol::{RemotingCommand, RequestCode, sys_flag};
 use runtime::{Clock, Runtime, SystemClock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -29,7 +29,6 @@ fn file(name: &str) -> PathBuf {
 /// The alerts that fire when Prometheus reads the first page for an hour, and then the second one, with its counters growing by
 /// the same difference every minute.
 fn firing(before: &str, after: &str) -> BTreeSet<String> {
-    let promtool = std::env::var("PROMTOOL").unwrap_or_else(|_| "promtool".to_owned());
     let known: BTreeMap<&str, f64> = samples(before).collect();
     let mut test =
         format!("rule_files: ['{}']\nevaluation_interval: 1m\ntests:\n", file("alerts.yml").display());
@@ -56,12 +55,18 @@ fn firing(before: &str, after: &str) -> BTreeSet<String> {
     let directory = TempDir::new().expect("a directory");
     let path = directory.path().join("test.yml");
     std::fs::write(&path, &test).expect("written");
-    let output = Command::new(&promtool).args(["test", "rules"]).arg(&path).output().expect("promtool runs");
-    let said =
-        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    let Err(said) = run_promtool(&path) else { return BTreeSet::new() };
     let found = said.split("got: ").nth(1).unwrap_or_default();
-    assert!(output.status.success() || !found.is_empty(), "promtool failed:\n{said}\n{test}");
+    assert!(!found.is_empty(), "promtool failed:\n{said}\n{test}");
     found.split("alertname=\"").skip(1).filter_map(|rest| rest.split('"').next()).map(str::to_owned).collect()
+}
+
+/// Runs a file of tests. The error is what promtool has printed.
+fn run_promtool(tests: &Path) -> Result<(), String> {
+    let promtool = std::env::var("PROMTOOL").unwrap_or_else(|_| "promtool".to_owned());
+    let output = Command::new(promtool).args(["test", "rules"]).arg(tests).output().expect("promtool runs");
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(()) } else { Err(said) }
 }
 
 /// The samples of a page. An infinite value becomes a large one that no alert reaches.
@@ -401,10 +406,14 @@ async fn a_replica_that_falls_behind_and_a_lead_that_wanders_raise_their_alerts(
             > sum(&healthy, "rocketmq_raft_failovers_total", &[])
     })
     .await;
-    let before =
-        page(trio.running(next)).await.replace("rocketmq_raft_failovers_total", "rocketmq_other_total");
-    let changed = page(trio.running(next)).await;
-    assert_fires(&before, &changed, &["RaftLeaderChangesOften"]);
+    let handed_over = page(trio.running(next)).await;
+    let without = |metric: &str| handed_over.replace(metric, "rocketmq_other_total");
+    let planned = firing(&without("rocketmq_raft_failovers_total"), &handed_over);
+    assert!(!planned.contains("RaftLeaderChangesOften"), "{handed_over}");
+    // The page of a replica to which that change has come without a hand-over.
+    let unplanned = "rocketmq_raft_unplanned_failovers_total";
+    let failed_over = without(unplanned).replace("rocketmq_raft_failovers_total", unplanned);
+    assert_fires(&without(unplanned), &failed_over, &["RaftLeaderChangesOften"]);
 
     trio.stop_one(leader).await;
     let client = trio.client(next);
@@ -446,6 +455,10 @@ async fn sends_that_wait_for_a_slow_disk_raise_an_alert_and_so_does_a_broker_tha
         tokio::join!(client.send("Slow", 0, "x", ""), release);
     }
     assert_fires(&quick, &page(&served).await, &["SendsSlow"]);
+    for bound in [10, 20, 30, 50, 100, 250] {
+        let labels = [r#"request_code="send_message_v2""#, &format!("le=\"{bound}\"")];
+        assert!(sum(&quick, "rocketmq_rpc_latency_milliseconds_bucket", &labels) <= 1.0);
+    }
     served.stop().await;
     // The sample that Prometheus itself records for a target.
     assert_fires("", "up{job=\"trireme-broker\"} 0", &["BrokerDown"]);
@@ -504,4 +517,64 @@ fn a_group_of_the_same_name_in_another_namespace_hides_no_alert() {
     let page = "rocketmq_raft_has_leader{namespace=\"a\",cluster=\"C\",node_id=\"broker-0\"} 0\n\
                 rocketmq_raft_has_leader{namespace=\"b\",cluster=\"C\",node_id=\"broker-0\"} 1\n";
     assert_fires(page, page, &["RaftWithoutLeader"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_replica_counts_a_hand_over_or_a_restart_as_unplanned_and_each_counts_a_lost_leader() {
+    let mut trio = Trio::start(&PAGE[..1]).await;
+    let unplanned = async |trio: &Trio| {
+        let mut counts = Vec::new();
+        for number in 0..3 {
+            let page = page_at(&trio.network(), &format!("{}:5557", host(number))).await;
+            counts.push(sum(&page, "rocketmq_raft_unplanned_failovers_total", &[]));
+        }
+        counts
+    };
+    for number in [0, 1, 2, 0] {
+        trio.hand_over_to(number).await;
+        trio.stop_one(number).await;
+        trio.start_again(number).await;
+        trio.hand_over_to(number).await;
+        assert_eq!(unplanned(&trio).await, [0.0; 3]);
+    }
+    [1, 2].into_iter().for_each(|other| trio.memory().cut(host(0), host(other)));
+    until_asked("the others have counted the loss", async || unplanned(&trio).await[1..] == [1.0; 2]).await;
+    trio.stop().await;
+}
+
+#[test]
+#[ignore = "needs promtool; .ci/run installs it"]
+fn each_cause_fires_one_alert_with_three_consoles() {
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/serving/alerts.test.yml");
+    run_promtool(&tests).unwrap_or_else(|said| panic!("{said}"));
+}
+
+#[test]
+#[ignore = "needs promtool; .ci/run installs it"]
+fn the_dashboard_counts_the_first_dead_letter_of_each_process_and_none_twice() {
+    let dashboard: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(file("dashboard.json")).expect("readable")).expect("JSON");
+    let mut panels = dashboard["panels"].as_array().expect("panels").iter();
+    let panel = panels.find(|panel| panel["title"] == "Dead-lettered in 24 h").expect("the panel");
+    let query = panel["targets"][0]["expr"]
+        .as_str()
+        .expect("a query")
+        .replace("$cluster", ".*")
+        .replace("$broker", ".*");
+    // A sample a minute. The scrape of minute 15 fails, and the broker restarts in minute 26.
+    let series = [
+        ("rocketmq_send_to_dlq_messages_total", "_x10 1x4 stale 1x4 3x4 stale _x3 1x9"),
+        ("rocketmq_broker_start_timestamp_seconds", "0x14 stale 0x9 stale 1600x12"),
+    ];
+    let series = series.map(
+        |(name, values)| serde_json::json!({"series": format!("{name}{{instance='a'}}"), "values": values}),
+    );
+    let expected = [("9m", 0), ("11m", 1), ("20m", 1), ("25m", 3), ("35m", 4)].map(|(time, value)| {
+        serde_json::json!({"expr": query, "eval_time": time, "exp_samples": [{"labels": "{}", "value": value}]})
+    });
+    let test = serde_json::json!({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": expected}]});
+    let directory = TempDir::new().expect("a directory");
+    let path = directory.path().join("test.yml");
+    std::fs::write(&path, test.to_string()).expect("written");
+    run_promtool(&path).unwrap_or_else(|said| panic!("{said}"));
 }

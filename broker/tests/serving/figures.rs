@@ -18,10 +18,15 @@ pub const PAGE: [(&str, &str); 3] = [
 /// The current page.
 pub async fn page(served: &Served) -> String {
     let address = served.broker.parts().metrics_address().expect("the page is served");
-    let mut stream = tokio::net::TcpStream::connect(address).await.expect("connected");
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("asked");
+    page_at(&net::Network::Tcp, &address.to_string()).await
+}
+
+/// The page at this address.
+pub async fn page_at(network: &net::Network, address: &str) -> String {
+    let (mut reader, mut writer) = network.connect(address).await.expect("connected").into_split();
+    writer.write_all(b"GET /metrics HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("asked");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("answered");
+    reader.read_to_string(&mut answer).await.expect("answered");
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
     body.to_owned()

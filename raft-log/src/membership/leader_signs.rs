@@ -57,6 +57,11 @@ impl LeaderSigns {
         self.handed_over.store(term, Relaxed);
     }
 
+    /// The last term whose leader began a transfer.
+    pub(crate) fn last_transfer(&self) -> Option<u64> {
+        Some(self.handed_over.load(Relaxed)).filter(|term| *term != NO_TERM)
+    }
+
     /// Whether the leader of this term stopped sending without a transfer.
     pub(crate) fn went_silent(&self, term: u64) -> bool {
         self.silent.load(Relaxed) == term && self.handed_over.load(Relaxed) != term

@@ -108,7 +108,7 @@ impl Watcher {
         let after = role::unless_unfit(after, is_unfit || is_refused || !has_version);
         let after = role::with_standing(&before, after, replica.applier.integrity.status().standing);
         let acts = role::acts(&before, &after);
-        replica.record.note_leadership(&after, now, replica.runtime.unix_ms());
+        replica.record.note_leadership(&after, replica.log.last_transfer(), now, replica.runtime.unix_ms());
         if acts.is_empty() && !matches!(after, Leadership::Leaderless { .. }) {
             replica.appends.note_committed(status.applied_position, now);
         }

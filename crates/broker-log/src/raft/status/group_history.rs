@@ -17,6 +17,8 @@ pub struct Failover {
     pub took: Duration,
     /// The number of failovers since this broker started.
     pub count: u64,
+    /// The number of those in which the former leader did not hand over.
+    pub unplanned: u64,
 }
 
 /// The history of the group that its status needs.
@@ -48,15 +50,23 @@ impl GroupHistory {
         self.led_term.is_some()
     }
 
-    /// Notes the current leadership.
-    pub(in crate::raft) fn note_leadership(&mut self, leadership: &Leadership, now: Instant, now_ms: i64) {
+    /// Notes the current leadership. `last_transfer` is the last term whose leader began to hand over.
+    pub(in crate::raft) fn note_leadership(
+        &mut self,
+        leadership: &Leadership,
+        last_transfer: Option<u64>,
+        now: Instant,
+        now_ms: i64,
+    ) {
         match leadership {
             Leadership::Leaderless { .. } => drop(self.leaderless_since.get_or_insert(now)),
             Leadership::Leads { term } | Leadership::Follows { term, .. } => {
                 let since = self.leaderless_since.take();
-                if self.led_term.replace(*term).is_some_and(|before| before != *term) {
+                if let Some(before) = self.led_term.replace(*term).filter(|before| before != term) {
                     let took = since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-                    self.failover = Failover { at_ms: now_ms, took, count: self.failover.count + 1 };
+                    let unplanned = self.failover.unplanned + u64::from(last_transfer < Some(before));
+                    self.failover =
+                        Failover { at_ms: now_ms, took, count: self.failover.count + 1, unplanned };
                 }
             }
             Leadership::Copies => {}
@@ -93,7 +103,7 @@ mod tests {
     fn a_failover_is_counted_when_a_new_leader_is_known_and_the_first_leader_is_none() {
         let (mut history, begin) = (GroupHistory::default(), Instant::now());
         let mut note = |leadership: &Leadership, at_ms: u64| {
-            history.note_leadership(leadership, begin + Duration::from_millis(at_ms), at_ms as i64);
+            history.note_leadership(leadership, Some(1), begin + Duration::from_millis(at_ms), at_ms as i64);
             history.failover
         };
         let leaderless = Leadership::Leaderless { term: 1 };
@@ -102,10 +112,10 @@ mod tests {
         note(&leaderless, 5_000);
         note(&leaderless, 5_100);
         let follows = Leadership::Follows { term: 2, leader: None };
-        let expected = Failover { at_ms: 5_250, took: Duration::from_millis(250), count: 1 };
+        let expected = Failover { at_ms: 5_250, took: Duration::from_millis(250), count: 1, unplanned: 0 };
         assert_eq!(note(&follows, 5_250), expected);
         assert_eq!(note(&follows, 9_000), expected);
-        let expected = Failover { at_ms: 9_500, took: Duration::ZERO, count: 2 };
+        let expected = Failover { at_ms: 9_500, took: Duration::ZERO, count: 2, unplanned: 1 };
         assert_eq!(note(&Leadership::Leads { term: 3 }, 9_500), expected, "no time without a known leader");
     }
 

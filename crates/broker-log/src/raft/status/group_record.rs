@@ -23,8 +23,14 @@ impl GroupRecord {
     }
 
     /// Records the current leadership.
-    pub(in crate::raft) fn note_leadership(&self, leadership: &Leadership, now: Instant, now_ms: i64) {
-        self.history.lock().note_leadership(leadership, now, now_ms);
+    pub(in crate::raft) fn note_leadership(
+        &self,
+        leadership: &Leadership,
+        last_transfer: Option<u64>,
+        now: Instant,
+        now_ms: i64,
+    ) {
+        self.history.lock().note_leadership(leadership, last_transfer, now, now_ms);
     }
 
     /// Samples the replicas' positions, at most once a second.
