@@ -1,8 +1,10 @@
 import java.io.BufferedReader;
+import java.io.File;
 import java.io.InputStreamReader;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executors;
+import java.util.concurrent.locks.LockSupport;
 
 /** What the applications in Java share. week/applications.py says what an application does. */
 abstract class Application {
@@ -29,6 +31,7 @@ abstract class Application {
 
     /** Returns whether the handler has succeeded. */
     boolean handle(Order order, boolean isFirstAttempt, String queue) {
+        while (order.fate.equals("hang") && new File(System.getenv("HOME"), "hang").exists()) LockSupport.parkNanos(100_000_000);
         var fails = order.fate.equals("reject") && isFirstAttempt && rejected.add(order);
         order.report(fails ? "rejected" : "got", queue);
         return !fails;

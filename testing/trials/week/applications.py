@@ -59,6 +59,12 @@ def groups_of(client: str) -> dict[str, list[str]]:
     }
 
 
+def shut_down(name: str, process: subprocess.Popen[bytes]) -> None:
+    assert process.stdin
+    process.stdin.close()
+    need(f"{name} to shut down", lambda: process.poll() is not None)
+
+
 class Applications:
     def __init__(self, traffic: Traffic, home: Path, address: str) -> None:
         self.traffic, self.home, self.address = traffic, home, address
@@ -76,6 +82,10 @@ class Applications:
                     stops.append(stopping.submit(self.replace, f"consumer {member} of {client}", new))
         for stop in stops:
             stop.result()
+
+    def stop_consumers(self) -> None:
+        for name in [name for name in self.running if name.startswith("consumer")]:
+            shut_down(name, self.running.pop(name))
 
     def deploy_producer(self, client: str) -> None:
         new = self.start(client, "produce", {f"shop-{client}": [topic_of(client, kind) for kind in KINDS]})
@@ -95,9 +105,8 @@ class Applications:
 
     def replace(self, name: str, new: subprocess.Popen[bytes]) -> None:
         old, self.running[name] = self.running.get(name), new
-        if old and old.stdin:
-            old.stdin.close()
-            need(f"{name} to shut down", lambda: old.poll() is not None)
+        if old:
+            shut_down(name, old)
 
     def start(self, client: str, role: str, groups: dict[str, list[str]]) -> subprocess.Popen[bytes]:
         """Tries several times: on a busy machine a client with default timeouts can fail to start."""

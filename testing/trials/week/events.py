@@ -5,7 +5,8 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -58,10 +59,11 @@ class Week:
         need(f"messages from queues {part}", lambda: clients <= {m.client for m in messages if part in m.queue})
 
 
-def unplug(machine: Machine, seconds: float) -> None:
+@contextmanager
+def unplugged(machine: Machine) -> Iterator[None]:
     cable = f"{BRIDGE}{MACHINES.index(machine.name)}"
     run("ip", "link", "set", cable, "nomaster")
-    time.sleep(seconds)
+    yield
     run("ip", "link", "set", cable, "master", BRIDGE)
 
 
@@ -90,7 +92,8 @@ def upgrade(week: Week) -> None:
 def freeze(week: Week) -> None:
     machine = week.machine_in_use()
     machine.signal_all(signal.SIGSTOP)
-    unplug(machine, FREEZE_SECONDS)
+    with unplugged(machine):
+        time.sleep(FREEZE_SECONDS)
     machine.signal_all(signal.SIGCONT)
 
 

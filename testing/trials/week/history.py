@@ -19,6 +19,7 @@ class Message:
     number: int
     key: int
     # "accept", "reject" (the handler fails once), "rollback", or "check" (committed when the broker checks back).
+    # With "hang", a handler in Java does not return while its home directory has a file of that name.
     fate: str
     begun: float
     ended: float | None = None

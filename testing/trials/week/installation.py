@@ -28,6 +28,13 @@ def install(site: Site, clients: list[str]) -> None:
     site.shell(first, f"NAMESRV_ADDR=mq0:9876 ROCKETMQ_HOME=~/.trireme {bench}")
     for machine in site.servers:
         fill_disk(machine)
+    create_resources(site, clients)
+    need("retention to delete messages", lambda: has_deleted(site))
+
+
+def create_resources(site: Site, clients: list[str]) -> None:
+    """The applications' user, topics and consumer groups."""
+    first = site.servers[0]
     site.operate(follow("deploy/users.md"))
     shutil.copy(first.root / "etc/rocketmq/ca.pem", site.home)
     for client in clients:
@@ -37,7 +44,6 @@ def install(site: Site, clients: list[str]) -> None:
             for group in groups_of(client)
         ]
         site.shell(first, "\n".join(f"mqadmin {command}" for command in topics + groups))
-    need("retention to delete messages", lambda: has_deleted(site))
 
 
 def start_cluster(site: Site, allows_plain_clients: bool) -> None:

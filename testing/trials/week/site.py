@@ -1,9 +1,12 @@
 """The machines of a generated cluster, and their operator, who changes them only with blocks of the manual."""
 
 import json
+import pickle
 import re
 import shutil
 import socket
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -29,6 +32,15 @@ def disk_of(machine: Machine) -> Path:
 def mount_memory(directory: Path, mebibytes: int) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     run("mount", "-t", "tmpfs", "-o", f"size={mebibytes}m", "tmpfs", directory)
+
+
+def in_namespaces(script: str, plan: object, seconds_max: int) -> subprocess.CompletedProcess[bytes]:
+    """Runs the script with --inside where it can make a site. It reads the pickled plan."""
+    unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    # As the first process, a shell collects the daemons that end.
+    first = ["bash", "-c", f'timeout --foreground {seconds_max} "$@"; exit', "week"]
+    command = [*unshare, *first, sys.executable, script, "--inside"]
+    return subprocess.run(command, input=pickle.dumps(plan), stdout=subprocess.PIPE, check=False)
 
 
 class Site:

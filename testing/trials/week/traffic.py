@@ -29,6 +29,8 @@ class Traffic:
         self.messages: list[Message] = []
         self.ready: set[int] = set()
         self.tags = ["paid"]
+        # By topic, the fate of the next message, if chance shall not decide it.
+        self.next_fates: dict[str, str] = {}
         self.is_over = False
         self.producers: dict[str, IO[bytes]] = {}
         self.switching = threading.Lock()
@@ -73,7 +75,8 @@ class Traffic:
             with self.switching:
                 if self.is_over:
                     return
-                message = Message(client, kind, number, number % KEYS, fate_of(kind, random), time.monotonic())
+                fate = self.next_fates.pop(topic, fate_of(kind, random))
+                message = Message(client, kind, number, number % KEYS, fate, time.monotonic())
                 # Each key gets every tag.
                 message.tag = self.tags[number // KEYS % len(self.tags)]
                 self.messages.append(message)
