@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use ::net::Network;
+use auth::PeerPasswords;
 use raft_rules::{ReplicaFacts, Witness};
 use runtime::Runtime;
 
@@ -108,13 +109,11 @@ pub struct RaftLogConfig {
 /// Called with the address of a peer that did not prove the secret, and with the reason.
 pub type OnUnproven = Arc<dyn Fn(SocketAddr, &dyn fmt::Display) + Send + Sync>;
 
-/// The secret that members prove to each other. Members without one have the same, whose bytes are all zero.
+/// The secret that members prove to each other. Members without one accept each other.
 #[derive(Clone, Default)]
 pub struct GroupSecret {
-    /// The key with which this node signs.
-    pub own: [u8; 20],
-    /// Further keys that it accepts, while the secret is replaced.
-    pub others: Vec<[u8; 20]>,
+    /// The passwords that this node signs with and accepts.
+    pub passwords: PeerPasswords,
     /// Whether it refuses peers without a proof.
     pub is_needed: bool,
     /// Reports such a peer.

@@ -17,7 +17,7 @@ const ROOMS: &[(&str, u8, Option<&[&str]>)] = &[
     ("auth", 1, Some(&["protocol"])),
     ("disk", 1, Some(&["runtime"])),
     ("daemon", 1, Some(&["runtime", "net"])),
-    ("raft-log", 2, Some(&["disk", "net", "raft-rules", "runtime"])),
+    ("raft-log", 2, Some(&["auth", "disk", "net", "raft-rules", "runtime"])),
     ("store", 2, Some(&["disk", "protocol", "runtime"])),
     ("progress", 2, Some(&["disk"])),
     ("timer", 2, Some(&["disk", "runtime"])),

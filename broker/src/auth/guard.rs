@@ -9,8 +9,8 @@ use std::slice::from_ref;
 use std::sync::Arc;
 
 use auth::{
-    ACCESS_KEY, Acl, Action, Actions, Attempts, AuthError, Credentials, KeyId, Permission, Proof, Requested,
-    User, permission, requested, stored_message, topic_requested,
+    ACCESS_KEY, Acl, Action, Actions, Attempts, AuthError, KeyId, PeerPasswords, Permission, Proof,
+    Requested, User, permission, requested, stored_message, topic_requested,
 };
 use futures_util::future::BoxFuture;
 use protocol::body::PasswordKind;
@@ -54,7 +54,7 @@ pub(crate) struct AuthGuard {
     /// The administrator that the configuration creates.
     pub(super) initial: Option<User>,
     /// The passwords with which other brokers of the group prove that they are.
-    of_peers: Vec<Credentials>,
+    of_peers: PeerPasswords,
     unsigned: Vec<i32>,
     unlimited: Vec<i32>,
     attempts: Attempts,
@@ -81,7 +81,7 @@ impl AuthGuard {
             is_replica: config.raft.enabled,
             inner: keys.inner_user().and_then(|user| User::create(user).ok()).map(Arc::new),
             initial: keys.init_user().and_then(|user| User::create(user).ok()),
-            of_peers: keys.accepted_credentials(),
+            of_peers: keys.peer_passwords(),
             unsigned: codes(&keys.authentication_whitelist),
             unlimited: codes(&keys.authorization_whitelist),
             attempts: Attempts::default(),
@@ -98,7 +98,7 @@ impl AuthGuard {
     pub(super) fn link(&self, request: &Request) -> Answer {
         let connection = request.caller.number();
         let header: TrustedLinkHeader = request.header()?;
-        if self.of_peers.is_empty() {
+        if self.of_peers.0.is_empty() {
             return Err(BrokerError::CodeUnsupported(request.command.code));
         }
         match header.proof {

@@ -8,7 +8,8 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use auth::{Credentials, KeyId};
+use auth::{Challenge, KeyId, PeerPasswords, Statement};
+use data_encoding::BASE64;
 use parking_lot::RwLock;
 use runtime::Runtime;
 
@@ -34,7 +35,7 @@ impl Links {
         if let Some(Link::Challenged(challenge)) = links.get(&connection) {
             return challenge.clone();
         }
-        let challenge = format!("{:016x}{:016x}", runtime.random(), runtime.random());
+        let challenge = Challenge::<16>::draw(|| runtime.random()).text();
         links.entry(connection).or_insert_with(|| Link::Challenged(challenge.clone()));
         challenge
     }
@@ -45,18 +46,19 @@ impl Links {
         connection: u64,
         peer: SocketAddr,
         proof: &str,
-        accepted: &[Credentials],
+        accepted: &PeerPasswords,
     ) -> bool {
         let mut links = self.links.write();
         let signer = match links.get(&connection) {
             Some(Link::Trusted(..)) => return true,
             Some(Link::Challenged(challenge)) => {
-                accepted.iter().find(|one| one.link_key().has_signed_bytes(challenge.as_bytes(), proof))
+                let mac = BASE64.decode(proof.as_bytes()).unwrap_or_default();
+                accepted.signer(Statement::Link(challenge), &mac)
             }
             None => None,
         };
         if let Some(signer) = signer {
-            links.insert(connection, Link::Trusted(signer.key_id(), peer));
+            links.insert(connection, Link::Trusted(signer, peer));
         }
         signer.is_some()
     }
@@ -85,6 +87,8 @@ impl Links {
 
 #[cfg(test)]
 mod tests {
+    use auth::Credentials;
+
     use super::*;
 
     #[test]
@@ -92,13 +96,13 @@ mod tests {
         let (links, runtime) = (Links::default(), Runtime::simulated(1, 0));
         let accepted = ["first", "secret"].map(|password| Credentials::new("broker", password));
         let peer = ([10, 0, 0, 1], 1).into();
-        let prove = |connection, proof: &str| links.prove(connection, peer, proof, &accepted);
-        let key = accepted[1].link_key();
-        let other = Credentials::new("broker", "guess").link_key();
+        let prove =
+            |connection, proof: &str| links.prove(connection, peer, proof, &PeerPasswords(accepted.to_vec()));
         let challenge = links.challenge(7, &runtime);
         assert_eq!(links.challenge(7, &runtime), challenge);
-        let proof = key.sign_bytes(challenge.as_bytes());
-        assert!(!prove(7, &other.sign_bytes(challenge.as_bytes())) && !links.is_trusted(7));
+        let sign = |password: &Credentials| BASE64.encode(&Statement::Link(&challenge).sign(password));
+        let proof = sign(&accepted[1]);
+        assert!(!prove(7, &sign(&Credentials::new("broker", "guess"))) && !links.is_trusted(7));
         assert!(!prove(8, &proof));
         assert_ne!(links.challenge(8, &runtime), challenge);
         assert!(!prove(8, &proof), "a proof that was overheard is worth nothing elsewhere");

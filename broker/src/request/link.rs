@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Credentials;
+use auth::{Credentials, Statement};
+use data_encoding::BASE64;
 use protocol::header::TrustedLinkHeader;
 use protocol::own_fields::PASSES_SIGNATURES;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
@@ -83,7 +84,7 @@ pub(super) async fn prove(
     }
     let challenge = given.header::<TrustedLinkHeader>().ok().and_then(|header| header.challenge);
     let challenge = challenge.unwrap_or_default();
-    let proof = Some(credentials.link_key().sign_bytes(challenge.as_bytes()).into());
+    let proof = Some(BASE64.encode(&Statement::Link(&challenge).sign(credentials)).into());
     let request = RemotingCommand::request_with(
         RequestCode::TrustedLink,
         &TrustedLinkHeader { challenge: None, proof },

@@ -19,10 +19,6 @@ const SECURITY_TOKEN: &str = "SecurityToken";
 const UNIQUE_KEY_QUERY: &[u8] = b"_UNIQUE_KEY_QUERY";
 /// Source: RocketMQ `MQVersion.Version.V4_9_3`.
 const VERSION_4_9_3: i32 = 399;
-/// The label from which the key between brokers is derived.
-const LINK_LABEL: &[u8] = b"between brokers of a group";
-/// The label from which the key of the Raft port is derived.
-const RAFT_LABEL: &[u8] = b"on the Raft port";
 /// The label from which a [`KeyId`] is derived.
 const ID_LABEL: &[u8] = b"id of a key";
 /// 20 bytes in Base64.
@@ -65,7 +61,11 @@ pub enum Proof<'a> {
 impl SigningKey {
     /// The key for this secret.
     pub fn new(secret: &str) -> Self {
-        Self(Hmac::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length"))
+        Self::of_bytes(secret.as_bytes())
+    }
+
+    pub(crate) fn of_bytes(secret: &[u8]) -> Self {
+        Self(Hmac::new_from_slice(secret).expect("HMAC takes keys of any length"))
     }
 
     /// Whether the request has the signature that this key gives it.
@@ -95,11 +95,6 @@ impl SigningKey {
     /// The signature of plain bytes.
     pub fn sign_bytes(&self, bytes: &[u8]) -> String {
         BASE64.encode(&self.mac(bytes))
-    }
-
-    /// Whether this is the signature of these bytes.
-    pub fn has_signed_bytes(&self, bytes: &[u8], signature: &str) -> bool {
-        self.is_mac(signature.as_bytes(), self.0.clone().chain_update(bytes))
     }
 
     /// The comparison takes as long for a wrong signature as for the right one.
@@ -132,7 +127,7 @@ impl SigningKey {
 pub struct Credentials {
     access_key: String,
     security_token: Option<String>,
-    key: SigningKey,
+    pub(crate) key: SigningKey,
 }
 
 impl Credentials {
@@ -149,23 +144,6 @@ impl Credentials {
     /// Stands for the password.
     pub fn key_id(&self) -> KeyId {
         self.key.id()
-    }
-
-    /// The key with which brokers of a group authenticate each other. Requests are signed with another one, so that no
-    /// challenge can be a request that an attacker wants to have signed.
-    pub fn link_key(&self) -> SigningKey {
-        SigningKey::new(&self.key.sign_bytes(LINK_LABEL))
-    }
-
-    /// The key with which replicas prove the password on their Raft ports. It is not the link key, because a follower signs any
-    /// challenge of its leader with that one.
-    pub fn raft_key(&self) -> [u8; 20] {
-        self.key.mac(RAFT_LABEL)
-    }
-
-    /// The signature of a text, for [`Proof::Mac`].
-    pub fn mac(&self, text: &[u8]) -> [u8; 20] {
-        self.key.mac(text)
     }
 
     /// Signs a request, which must not change any more.
@@ -231,14 +209,6 @@ mod tests {
         assert!(credentials.key.has_signed(&old.clone().with_ext("_UNIQUE_KEY_QUERY", "true")));
         old.version = VERSION_4_9_3 + 1;
         assert!(!credentials.key.has_signed(&old.with_ext("_UNIQUE_KEY_QUERY", "true")));
-    }
-
-    #[test]
-    fn what_brokers_sign_for_each_other_is_no_signature_of_a_request() {
-        let credentials = Credentials::new("u", "secret");
-        let proof = credentials.link_key().sign_bytes(b"challenge");
-        assert!(Credentials::new("v", "secret").link_key().has_signed_bytes(b"challenge", &proof));
-        assert!(!credentials.key.has_signed_bytes(b"challenge", &proof));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use auth::{Credentials, User};
+use auth::{Credentials, PeerPasswords, User};
 use daemon::Secret;
 use protocol::body::{SessionCredentials, UserInfo};
 use protocol::json::Json;
@@ -66,11 +66,11 @@ impl AuthKeys {
         self.credentials().filter(|_| self.is_closed())
     }
 
-    /// The credentials that this broker accepts from other brokers: its own, then those with the `otherSecretKey`.
-    pub fn accepted_credentials(&self) -> Vec<Credentials> {
-        let Some(user) = self.inner_user() else { return Vec::new() };
+    /// The passwords that this broker accepts from other brokers: its own, then the `otherSecretKey`.
+    pub fn peer_passwords(&self) -> PeerPasswords {
+        let Some(user) = self.inner_user() else { return PeerPasswords::default() };
         let passwords = user.password.iter().chain(&user.former_password);
-        passwords.map(|password| Credentials::new(&user.username, password.reveal())).collect()
+        PeerPasswords(passwords.map(|password| Credentials::new(&user.username, password.reveal())).collect())
     }
 
     /// The user of all brokers. Its former password is the `otherSecretKey`.

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::net::Network;
+use auth::{Challenge, Side, Transcript};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::net::connection::Connection;
 use crate::net::frame::FrameType;
-use crate::net::proof::{Nonce, Proofs, Side, Transcript};
+use crate::net::proof::Proofs;
 use crate::storage::codec;
 use crate::storage::entry_header::{EntryId, FORMAT_VERSION};
 use crate::storage::members::Member;
@@ -224,9 +225,9 @@ impl Caller {
         hello: &[u8],
         challenge: &[u8],
     ) -> Result<Welcome, CallError> {
-        let of_called = Nonce::try_from(challenge).map_err(|_| CallError::Unexpected)?;
-        let transcript = Transcript { hello, of_called, of_caller: self.proofs.nonce() };
-        let proof = [&transcript.of_caller[..], &self.proofs.sign(Side::Caller, transcript)].concat();
+        let of_called = Challenge(challenge.try_into().map_err(|_| CallError::Unexpected)?);
+        let transcript = Transcript { hello, of_called, of_caller: self.proofs.challenge() };
+        let proof = [&transcript.of_caller.0[..], &self.proofs.sign(Side::Caller, transcript)].concat();
         match connection.call(FrameType::Proof, &proof).await? {
             (FrameType::Proof, signature) if self.proofs.accepts(Side::Called, transcript, &signature) => {
                 read_welcome(connection.reader.read().await?)
@@ -248,6 +249,7 @@ fn read_welcome((frame, payload): (FrameType, Bytes)) -> Result<Welcome, CallErr
 }
 
 /// Reads a caller's hello, and exchanges proofs if either side demands them. `has_data` is all that a caller without one learns.
+/// This node signs only for a caller that has proved itself.
 pub(crate) async fn receive_hello(
     connection: &mut Connection,
     peer: SocketAddr,
@@ -269,12 +271,12 @@ pub(crate) async fn receive_hello(
     if frame == FrameType::Hello && !proofs.are_demanded() {
         return Ok(hello);
     }
-    let of_called = proofs.nonce();
-    let (FrameType::Proof, proof) = connection.call(FrameType::Challenge, &of_called).await? else {
+    let of_called = proofs.challenge();
+    let (FrameType::Proof, proof) = connection.call(FrameType::Challenge, &of_called.0).await? else {
         return Err(CallError::Unexpected);
     };
     let (of_caller, signature) = proof.split_first_chunk().ok_or(CallError::Unexpected)?;
-    let transcript = Transcript { hello: &first, of_called, of_caller: *of_caller };
+    let transcript = Transcript { hello: &first, of_called, of_caller: Challenge(*of_caller) };
     if !proofs.accepts(Side::Caller, transcript, signature) {
         let refusal = Refusal::Unproven { has_data };
         proofs.report(peer, &format_args!("a caller that names itself n{}: {refusal}", hello.from));

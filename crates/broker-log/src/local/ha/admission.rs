@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{AuthError, Proof};
+use auth::{AuthError, Challenge, Proof};
 use config::Config;
 use net::{ReadHalf, WriteHalf};
 use runtime::Runtime;
@@ -39,7 +39,7 @@ impl Admission {
         writing: &mut WriteHalf,
         from: SocketAddr,
     ) -> Result<bool> {
-        let proof = proof::challenge(reading, writing, self.runtime.random()).await?;
+        let proof = proof::challenge(reading, writing, Challenge::draw(|| self.runtime.random())).await?;
         let checked = self.check(&proof, from.ip().to_canonical());
         match &checked {
             Ok(true) => {}
@@ -70,10 +70,6 @@ impl Admission {
         if !self.config.peers_need_password() || self.config.store.ha_trusted_slaves.contains(host) {
             return Ok(true);
         }
-        self.owner.admits_slave(
-            &proof.user,
-            Proof::Mac { text: proof.text.as_bytes(), mac: &proof.mac },
-            host,
-        )
+        self.owner.admits_slave(&proof.user, Proof::Mac { text: &proof.text, mac: &proof.mac }, host)
     }
 }

@@ -6,7 +6,7 @@
 
 use std::io::{Error, ErrorKind, Result};
 
-use auth::Credentials;
+use auth::{Challenge, Credentials, Statement};
 use bytes::BytesMut;
 use net::{ReadHalf, WriteHalf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -26,7 +26,7 @@ const REFUSED: &str = "the master does not accept this slave's innerClientAuthen
 pub(super) struct SlaveProof {
     pub(super) user: String,
     /// The text that the slave had to sign.
-    pub(super) text: String,
+    pub(super) text: Vec<u8>,
     pub(super) mac: [u8; 20],
 }
 
@@ -41,7 +41,7 @@ pub(super) async fn offer(
     let mut head = [0; HEAD_BYTES];
     reading.read_exact(&mut head).await.map_err(name_close)?;
     let Some(mut challenge) = head.strip_prefix(&CHALLENGE) else { return Ok(head[..].into()) };
-    let mac = credentials.mac(signed_text(challenge.read_u64().await?).as_bytes());
+    let mac = Statement::Slave(Challenge(challenge.read_u64().await?.to_be_bytes())).sign(credentials);
     let user = credentials.access_key().as_bytes();
     let user_bytes = u16::try_from(user.len()).map_err(Error::other)?;
     writing.write_all(&[&mac[..], &user_bytes.to_be_bytes(), user].concat()).await?;
@@ -55,23 +55,20 @@ pub(super) async fn offer(
 pub(super) async fn challenge(
     reading: &mut ReadHalf,
     writing: &mut WriteHalf,
-    random: u64,
+    challenge: Challenge<8>,
 ) -> Result<SlaveProof> {
-    writing.write_all(&[&CHALLENGE[..], &random.to_be_bytes()].concat()).await?;
+    writing.write_all(&[&CHALLENGE[..], &challenge.0].concat()).await?;
     let mut mac = [0; 20];
     reading.read_exact(&mut mac).await?;
     let mut user = vec![0; reading.read_u16().await?.into()];
     reading.read_exact(&mut user).await?;
-    Ok(SlaveProof { user: String::from_utf8_lossy(&user).into_owned(), text: signed_text(random), mac })
+    let text = Statement::Slave(challenge).text();
+    Ok(SlaveProof { user: String::from_utf8_lossy(&user).into_owned(), text, mac })
 }
 
 /// Tells the slave whether it is served.
 pub(super) async fn conclude(writing: &mut WriteHalf, is_admitted: bool) -> Result<()> {
     writing.write_u8(is_admitted.into()).await
-}
-
-fn signed_text(challenge: u64) -> String {
-    format!("a slave, to its master: {challenge:016x}")
 }
 
 fn name_close(error: Error) -> Error {

@@ -71,10 +71,8 @@ fn has_lost_page(properties: &[u8], end: u64) -> bool {
 /// The secret of a replica with this configuration. It proves the password before its users are on, so that a rolling restart can
 /// turn them on.
 fn group_secret(config: &Config, on_unproven: Option<OnUnproven>) -> GroupSecret {
-    let mut keys = config.auth.accepted_credentials().into_iter().map(|one| one.raft_key());
     GroupSecret {
-        own: keys.next().unwrap_or_default(),
-        others: keys.collect(),
+        passwords: config.auth.peer_passwords(),
         is_needed: config.peers_need_password(),
         on_unproven,
     }
