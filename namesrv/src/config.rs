@@ -97,7 +97,7 @@ daemon::settings! {
         /// Maximum number of connections of each port. Not a key of RocketMQ.
         server_connections_max: usize = 65_536, "serverConnectionsMax" in 1..=1_000_000, local;
         /// Comma-separated IP addresses and networks of load balancers whose PROXY protocol header is trusted for the
-        /// client address. The header of any other peer is ignored. Not a key of RocketMQ.
+        /// client address. The header of any other peer can only refuse. Not a key of RocketMQ.
         trusted_proxies: TrustedProxies = TrustedProxies::default(), "proxyProtocolTrustedPeers", local;
     }
 }

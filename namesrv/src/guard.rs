@@ -87,12 +87,8 @@ impl Guard {
         request: &Request<'_>,
         now: Instant,
     ) -> Result<(), AuthError> {
-        let peer = request.connection.peer().ip().to_canonical();
-        if self.is_admin_local && is_administration(code) {
-            let own = request.connection.local().ip().to_canonical();
-            if !peer.is_loopback() && peer != own {
-                return Err(AuthError::NotHere);
-            }
+        if self.is_admin_local && is_administration(code) && !request.connection.ends().is_local() {
+            return Err(AuthError::NotHere);
         }
         let changes = matches!(permission(code), Permission::Cluster(actions) if actions.has(Action::Update));
         let Some(users) = self.users.as_ref().filter(|_| changes) else { return Ok(()) };

@@ -287,8 +287,6 @@ impl AuthGuard {
 
     /// Whether the request comes from this machine, or from a broker of the cluster.
     fn is_near(&self, code: RequestCode, request: &Request) -> bool {
-        let host = request.caller.address().ip().to_canonical();
-        let own = request.caller.channel().local().map(|own| own.to_canonical());
         let is_inner = || {
             let needs_signature = self.keys.is_closed() && !self.unsigned.contains(&code.number());
             let name = request.command.ext_fields.get(ACCESS_KEY);
@@ -299,7 +297,7 @@ impl AuthGuard {
             && !self.keys.is_closed()
             && matches!(code, RequestCode::GetProducerConnectionList | RequestCode::GetAllProducerInfo)
             && request.command.ext_fields.contains(own_fields::OWN_CLIENTS);
-        host.is_loopback() || Some(host) == own || is_of_replica || is_inner()
+        request.caller.channel().is_local() || is_of_replica || is_inner()
     }
 
     /// Checks whether the sender may make this request.

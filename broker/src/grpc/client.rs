@@ -2,7 +2,7 @@
 //! report, by client id (docs/adr/0042).
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -450,8 +450,8 @@ impl ClientChannel for ClientState {
         self.commands.ask(&command, within, || self.running_info(), done);
     }
 
-    fn local(&self) -> Option<IpAddr> {
-        Some(self.ends.local.ip())
+    fn is_local(&self) -> bool {
+        self.ends.is_local()
     }
 
     /// The broker gives each message to any consumer that waits.

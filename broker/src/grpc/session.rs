@@ -423,8 +423,10 @@ mod tests {
             watch::channel(false).1,
         );
         let end = SocketAddr::from(([10, 0, 0, 7], 7));
-        let session =
-            Arc::new(Session::new(Services::new(Arc::new(shared)), Ends { peer: end, via: end, local: end }));
+        let session = Arc::new(Session::new(
+            Services::new(Arc::new(shared)),
+            Ends { peer: end, via: end, named: end, local: end },
+        ));
         let receive = Arc::clone(&session).receive_message(Call::default(), ReceiveMessageRequest::default());
         let telemetry = session.telemetry(Call::default(), stream::pending().boxed());
         let bytes = [size_of_val(&*receive), size_of_val(&*telemetry)];

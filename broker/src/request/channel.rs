@@ -4,7 +4,7 @@
 //! holds the channel to it: the broker also sends requests to clients, long after the request that made them known.
 
 use std::fmt::Debug;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use protocol::RemotingCommand;
@@ -67,9 +67,9 @@ pub trait ClientChannel: Send + Sync + Debug {
     /// Sends a request; `done` receives the answer.
     fn ask(&self, command: RemotingCommand, within: Duration, done: OnAnswered);
 
-    /// This broker's address on the connection.
-    fn local(&self) -> Option<IpAddr> {
-        None
+    /// Whether the client is on this broker's machine.
+    fn is_local(&self) -> bool {
+        self.peer().ip().to_canonical().is_loopback()
     }
 
     /// Whether the client shares out the queues with its group, and so needs to know when the group's members change.
@@ -123,8 +123,8 @@ impl ClientChannel for Connection {
         self.call_with(command, within, done);
     }
 
-    fn local(&self) -> Option<IpAddr> {
-        Some(self.local().ip())
+    fn is_local(&self) -> bool {
+        self.ends().is_local()
     }
 
     fn rest(&self, duration: Duration) {

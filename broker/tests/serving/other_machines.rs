@@ -83,23 +83,57 @@ async fn the_raft_port_closes_a_connection_from_another_machine_at_once() {
     }
 }
 
+fn header_naming(client: &str) -> bytes::BytesMut {
+    format!("PROXY TCP4 {client} {MASTER} 5000 10911\r\n").as_str().into()
+}
+
+/// The response to a request that a balancer on the host `proxy` passes on for `client`.
+async fn through_proxy(proxy: &Network, client: &str, request: &RemotingCommand) -> String {
+    let mut bytes = header_naming(client);
+    protocol::frame::encode(request, &mut bytes);
+    let (mut reader, mut writer) = proxy.connect(&port(10911)).await.unwrap().into_split();
+    writer.write_all(&bytes).await.unwrap();
+    let mut frame = vec![0; reader.read_u32().await.unwrap() as usize];
+    reader.read_exact(&mut frame).await.unwrap();
+    String::from_utf8_lossy(&frame).into_owned()
+}
+
 #[tokio::test(start_paused = true)]
-async fn a_trusted_proxy_on_the_machine_passes_on_only_clients_of_the_machine() {
+async fn a_proxy_on_the_machine_passes_on_only_clients_of_the_machine() {
+    for trusted in [&format!("{MASTER},10.0.0.77"), ""] {
+        let world = World::new();
+        let _broker = world.start(&[CLOSED, ("proxyProtocolTrustedPeers", trusted)]).await;
+        for (proxy, client, is_refused) in
+            [(MASTER, "127.0.0.1", false), (MASTER, "10.0.0.78", true), (OTHER.into(), "127.0.0.1", true)]
+        {
+            let response =
+                through_proxy(&world.host(proxy), client, &send_request("T", 0, "order", "")).await;
+            assert_eq!(response.contains("openToAll=true"), is_refused, "{response}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_untrusted_header_keeps_a_stranger_from_local_administration() {
     let world = World::new();
-    let trusted = format!("{MASTER},10.0.0.77");
-    let _broker = world.start(&[CLOSED, ("proxyProtocolTrustedPeers", &trusted)]).await;
+    let _broker = world.start(&[("localAdminOnly", "true")]).await;
+    let change = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body("traceOn=false");
     for (proxy, client, is_refused) in
         [(MASTER, "127.0.0.1", false), (MASTER, "10.0.0.78", true), (OTHER.into(), "127.0.0.1", true)]
     {
-        let mut bytes =
-            bytes::BytesMut::from(format!("PROXY TCP4 {client} {MASTER} 5000 10911\r\n").as_str());
-        protocol::frame::encode(&send_request("T", 0, "order", ""), &mut bytes);
-        let (mut reader, mut writer) = world.host(proxy).connect(&port(10911)).await.unwrap().into_split();
-        writer.write_all(&bytes).await.unwrap();
-        let mut frame = vec![0; reader.read_u32().await.unwrap() as usize];
-        reader.read_exact(&mut frame).await.unwrap();
-        let response = String::from_utf8_lossy(&frame);
-        assert_eq!(response.contains("openToAll=true"), is_refused, "{response}");
+        let response = through_proxy(&world.host(proxy), client, &change).await;
+        assert_eq!(response.contains("localAdminOnly"), is_refused, "{response}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_port_for_slaves_closes_a_connection_whose_header_names_a_stranger() {
+    let world = World::new();
+    let _broker = world.start(&[CLOSED]).await;
+    for (client, is_served) in [("127.0.0.1", true), ("10.0.0.78", false)] {
+        let (mut reader, mut writer) = world.host(MASTER).connect(&port(10912)).await.unwrap().into_split();
+        writer.write_all(&[&header_naming(client)[..], &FIRST_REPORT].concat()).await.unwrap();
+        assert_eq!(reader.read_u8().await.is_ok(), is_served, "{client}");
     }
 }
 

@@ -37,7 +37,7 @@ daemon::settings! {
         /// Whether startup fails if the fast port (listenPort - 2) is in use. Otherwise the broker starts without it.
         fast_port_required: bool = false, "fastPortRequired";
         /// Comma-separated IP addresses and networks of load balancers whose PROXY protocol header is trusted for the
-        /// client address. The header of any other peer is ignored. Not a key of RocketMQ.
+        /// client address. The header of any other peer can only refuse. Not a key of RocketMQ.
         trusted_proxies: TrustedProxies = TrustedProxies::default(), "proxyProtocolTrustedPeers", local;
         /// Semicolon-separated name server addresses.
         namesrv_addr: String = String::new(), "namesrvAddr", important, live, semicolons;

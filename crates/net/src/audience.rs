@@ -28,8 +28,19 @@ pub struct Ends {
     pub peer: SocketAddr,
     /// The socket's peer: a trusted proxy that has named the client, or else the client.
     pub via: SocketAddr,
+    /// The client in the PROXY header, or else the socket's peer. The header may be forged, so this can refuse and never admit.
+    pub named: SocketAddr,
     /// This side's address.
     pub local: SocketAddr,
+}
+
+impl Ends {
+    /// Whether the client has connected from the loopback address or from this side's, and no PROXY header says otherwise.
+    pub fn is_local(&self) -> bool {
+        let own = self.local.ip().to_canonical();
+        let hosts = [self.peer, self.named].map(|address| address.ip().to_canonical());
+        hosts.iter().all(|host| host.is_loopback() || *host == own)
+    }
 }
 
 /// The refusal of a connection from this address.
@@ -40,12 +51,13 @@ pub struct OtherMachine(pub IpAddr);
 impl Audience {
     /// Admits a connection, or refuses it and logs that less and less often. Call it once for each connection.
     ///
-    /// A proxy has to be on this machine too: the loopback address in the header of another machine means that machine.
+    /// A proxy and the client that it names must both be on this machine, whether or not the proxy is trusted. The loopback address
+    /// in the header of another machine means that machine.
     pub fn admit(&self, ends: Ends) -> Result<(), OtherMachine> {
         let Self::OwnMachine(network) = self else { return Ok(()) };
         // A link-local address has lost its scope here, so only the comparison with this side's address finds it.
         let is_own = |ip: &IpAddr| ip.is_loopback() || *ip == ends.local.ip() || network.has_ip(*ip);
-        let hosts = [ends.peer, ends.via].map(|address| address.ip().to_canonical());
+        let hosts = [ends.named, ends.via].map(|address| address.ip().to_canonical());
         let Some(refusal) = hosts.into_iter().find(|ip| !is_own(ip)).map(OtherMachine) else { return Ok(()) };
         let refused = REFUSED.fetch_add(1, Ordering::Relaxed) + 1;
         if refused.is_power_of_two() {
@@ -64,9 +76,10 @@ mod tests {
     fn refused(peer: &str, via: &str) -> Option<String> {
         let network = Network::Memory { network: MemoryNetwork::new(1), host: [10, 0, 0, 1].into() };
         let [peer, via, local] = [peer, via, "127.0.0.1"].map(|ip| SocketAddr::new(ip.parse().unwrap(), 1));
-        let ends = Ends { peer, via, local };
-        assert_eq!(Audience::Everybody.admit(ends), Ok(()));
-        Audience::OwnMachine(network).admit(ends).err().map(|OtherMachine(ip)| ip.to_string())
+        let (trusted, own) = (Ends { peer, via, named: peer, local }, Audience::OwnMachine(network));
+        assert_eq!(Audience::Everybody.admit(trusted), Ok(()));
+        assert_eq!(own.admit(Ends { peer: via, ..trusted }), own.admit(trusted), "trust changes nothing");
+        own.admit(trusted).err().map(|OtherMachine(ip)| ip.to_string())
     }
 
     #[test]

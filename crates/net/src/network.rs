@@ -241,16 +241,24 @@ impl Listener {
     /// The same port, whose connections may begin with a header of the PROXY protocol. The client that it names becomes the
     /// connection's peer if the header comes from one of `trusted`.
     pub fn behind_proxies(self, trusted: TrustedProxies) -> Self {
-        match self {
-            Self::Tls { under, tls } => Self::Tls { under: Box::new(under.behind_proxies(trusted)), tls },
-            plain => Self::Proxied { under: Box::new(plain), rules: ProxyRules::new(trusted) },
-        }
+        self.reading_headers(ProxyRules::new(trusted, Audience::Everybody))
     }
 
-    /// The same port, which closes the connections from outside `audience`. For a port without proxies, whose protocol has no way
-    /// to say why.
+    /// The same port, which closes the connections from outside `audience`, also those whose PROXY header names such a client. For a
+    /// port without trusted proxies, whose protocol has no way to say why.
     pub fn restricted_to(self, audience: Audience) -> Self {
-        Self::Restricted { under: Box::new(self), audience }
+        if matches!(audience, Audience::Everybody) {
+            return self;
+        }
+        let under = self.reading_headers(ProxyRules::new(TrustedProxies::default(), audience.clone()));
+        Self::Restricted { under: Box::new(under), audience }
+    }
+
+    fn reading_headers(self, rules: Arc<ProxyRules>) -> Self {
+        match self {
+            Self::Tls { under, tls } => Self::Tls { under: Box::new(under.reading_headers(rules)), tls },
+            plain => Self::Proxied { under: Box::new(plain), rules },
+        }
     }
 
     /// Moves the port to the caller's tokio runtime, away from the one on which it was bound.
@@ -264,7 +272,9 @@ impl Listener {
                 Ok(Self::Proxied { under: Box::new(under.watched_here()?), rules })
             }
             Self::Tls { under, tls } => Ok(Self::Tls { under: Box::new(under.watched_here()?), tls }),
-            Self::Restricted { under, audience } => Ok(under.watched_here()?.restricted_to(audience)),
+            Self::Restricted { under, audience } => {
+                Ok(Self::Restricted { under: Box::new(under.watched_here()?), audience })
+            }
         }
     }
 

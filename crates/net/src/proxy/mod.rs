@@ -2,7 +2,7 @@
 //!
 //! [`Listener::behind_proxies`](crate::Listener::behind_proxies) puts it on a port, below TLS. The header is optional, and is
 //! removed from every connection that has one. Its address becomes the connection's [`Peer`] only if the balancer is one of the
-//! [`TrustedProxies`].
+//! [`TrustedProxies`]. The header of any other peer can only get the connection refused.
 
 mod header;
 mod peer;

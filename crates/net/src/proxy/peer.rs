@@ -12,32 +12,37 @@ use crate::audience::Ends;
 #[derive(Debug, Clone)]
 pub struct Peer {
     socket: SocketAddr,
-    /// Only a connection from a trusted proxy has this.
-    client: Option<Arc<OnceLock<SocketAddr>>>,
+    /// The client in the header. Only a connection that may have a header has this.
+    named: Option<Arc<OnceLock<SocketAddr>>>,
+    is_trusted: bool,
 }
 
 impl Peer {
     pub(crate) fn direct(socket: SocketAddr) -> Self {
-        Self { socket, client: None }
+        Self { socket, named: None, is_trusted: false }
     }
 
-    pub(super) fn trusted_proxy(socket: SocketAddr) -> Self {
-        Self { socket, client: Some(Arc::default()) }
+    pub(super) fn possible_proxy(socket: SocketAddr, is_trusted: bool) -> Self {
+        Self { socket, named: Some(Arc::default()), is_trusted }
     }
 
     /// The address. It is final once the connection has delivered a byte.
     pub fn address(&self) -> SocketAddr {
-        *self.client.as_ref().and_then(|client| client.get()).unwrap_or(&self.socket)
+        if self.is_trusted { self.named() } else { self.socket }
     }
 
     /// The addresses of the connection, of which `local` is this side's. They are final when [`Self::address`] is.
     pub fn ends(&self, local: SocketAddr) -> Ends {
-        Ends { peer: self.address(), via: self.socket, local }
+        Ends { peer: self.address(), via: self.socket, named: self.named(), local }
     }
 
-    /// Takes the address of a header; `false` if the socket's peer is not trusted to name one.
+    fn named(&self) -> SocketAddr {
+        *self.named.as_ref().and_then(|named| named.get()).unwrap_or(&self.socket)
+    }
+
+    /// Takes the address of a header. Returns whether it becomes the address of the peer.
     pub(super) fn name_client(&self, address: SocketAddr) -> bool {
-        self.client.as_ref().is_some_and(|client| client.set(address).is_ok())
+        self.named.as_ref().is_some_and(|named| named.set(address).is_ok()) && self.is_trusted
     }
 }
 

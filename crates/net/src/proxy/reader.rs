@@ -18,6 +18,7 @@ use tokio::time::Sleep;
 use super::header::{Parsed, parse};
 use super::peer::Peer;
 use super::trusted::TrustedProxies;
+use crate::audience::Audience;
 use crate::stream::{ReadHalf, Stream, WriteHalf};
 
 /// The time from the first byte of a header to its last.
@@ -29,25 +30,23 @@ const READ_BYTES: usize = 512;
 #[derive(Debug)]
 pub struct ProxyRules {
     trusted: TrustedProxies,
-    /// Headers whose address was ignored.
+    /// A header that names a client outside it closes the connection.
+    audience: Audience,
+    /// Headers whose address did not become the peer's.
     untrusted: AtomicU64,
     /// Headers that were malformed or late.
     refused: AtomicU64,
 }
 
 impl ProxyRules {
-    pub(crate) fn new(trusted: TrustedProxies) -> Arc<Self> {
-        Arc::new(Self { trusted, untrusted: AtomicU64::new(0), refused: AtomicU64::new(0) })
+    pub(crate) fn new(trusted: TrustedProxies, audience: Audience) -> Arc<Self> {
+        Arc::new(Self { trusted, audience, untrusted: AtomicU64::new(0), refused: AtomicU64::new(0) })
     }
 
     /// Wraps an accepted connection.
     pub(crate) fn accept(self: &Arc<Self>, under: Stream) -> Stream {
         let socket = under.peer();
-        let peer = if self.trusted.contains(socket.ip()) {
-            Peer::trusted_proxy(socket)
-        } else {
-            Peer::direct(socket)
-        };
+        let peer = Peer::possible_proxy(socket, self.trusted.contains(socket.ip()));
         Stream::Proxied(Box::new(ProxiedStream { under, peer, rules: Arc::clone(self) }))
     }
 }
@@ -62,8 +61,9 @@ pub struct ProxiedStream {
 
 impl ProxiedStream {
     pub(crate) fn into_split(self) -> (ReadHalf, WriteHalf) {
+        let local = self.under.local();
         let (under, writer) = self.under.into_split();
-        let opening = Opening { peer: self.peer, rules: self.rules, deadline: None };
+        let opening = Opening { peer: self.peer, local, rules: self.rules, deadline: None };
         let reader = ProxiedReader { under, opening: Some(opening), buffered: BytesMut::new() };
         (ReadHalf::Proxied(Box::new(reader)), writer)
     }
@@ -82,6 +82,7 @@ pub struct ProxiedReader {
 #[derive(Debug)]
 struct Opening {
     peer: Peer,
+    local: SocketAddr,
     rules: Arc<ProxyRules>,
     deadline: Option<Pin<Box<Sleep>>>,
 }
@@ -143,8 +144,9 @@ impl Opening {
             {
                 Parsed::Absent => return Poll::Ready(Ok(())),
                 Parsed::Header { bytes, client } => {
-                    *buffered = BytesMut::from(&buffered[bytes..]);
                     client.into_iter().for_each(|client| self.name_client(client));
+                    self.rules.audience.admit(self.peer.ends(self.local)).map_err(io::Error::other)?;
+                    *buffered = BytesMut::from(&buffered[bytes..]);
                     return Poll::Ready(Ok(()));
                 }
                 Parsed::Incomplete => {}
@@ -168,7 +170,7 @@ impl Opening {
         {
             tracing::warn!(
                 peer = %self.peer, %client, ignored,
-                "ignoring the client address of a PROXY header: the peer is not in proxyProtocolTrustedPeers"
+                "not trusting the client address of a PROXY header: the peer is not in proxyProtocolTrustedPeers"
             );
         }
     }

@@ -22,7 +22,8 @@ impl Connection {
         *self.admission.get_or_init(|| audience.admit(self.ends()))
     }
 
-    pub(crate) fn ends(&self) -> Ends {
+    /// All addresses of the connection.
+    pub fn ends(&self) -> Ends {
         self.peer.ends(self.local)
     }
 }
