@@ -11,7 +11,7 @@ use raft_rules::Objection;
 use remoting::RemotingError;
 use runtime::account::advice_to_write;
 
-use crate::known_masters::RETURNS_WITHIN;
+use crate::known_names::RETURNS_WITHIN;
 
 /// Why a name server does not start.
 #[derive(Debug, thiserror::Error)]

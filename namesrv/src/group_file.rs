@@ -1,4 +1,4 @@
-//! Keeps the known Raft groups on disk, and the known masters in a second file beside them.
+//! Keeps the records of the broker names on disk: their Raft groups in one file, and their masters in a second one beside it.
 //!
 //! Always true: no route waits for this file or fails with it. Without it the name server learns the groups again from their leaders.
 
@@ -13,8 +13,7 @@ use runtime::Runtime;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 
-use crate::known_groups::KnownGroups;
-use crate::known_masters::KnownMasters;
+use crate::known_names::KnownNames;
 use crate::state::keep;
 
 /// The shortest time between two writes, whatever the number of groups.
@@ -27,8 +26,9 @@ const REGISTERED_WITHIN: Duration = Duration::from_secs(10);
 /// The groups and their file.
 #[derive(Debug)]
 pub(crate) struct GroupFile {
-    pub(crate) groups: Mutex<KnownGroups>,
-    pub(crate) masters: Mutex<KnownMasters>,
+    pub(crate) names: Mutex<KnownNames>,
+    /// The file of masters as it was last written. It changes far less often than that of groups.
+    saved_masters: Mutex<Vec<u8>>,
     /// Notified when the file has to be written.
     pub(crate) changed: Notify,
     /// Locked while the file is written.
@@ -41,12 +41,11 @@ pub(crate) struct GroupFile {
 impl GroupFile {
     /// Reads the file. Without a path the groups are kept in memory.
     pub(crate) fn open(disk: Arc<dyn Disk>, path: Option<PathBuf>) -> Self {
-        let groups: KnownGroups = read(&*disk, path.clone(), "Raft groups");
-        groups.log_replaced();
-        let masters = Mutex::new(read(&*disk, path.as_deref().map(masters_path), "masters"));
+        let groups = read(&*disk, path.clone(), "Raft groups");
+        let masters = read(&*disk, path.as_deref().map(masters_path), "masters");
         Self {
-            groups: Mutex::new(groups),
-            masters,
+            names: Mutex::new(KnownNames::read(groups, masters)),
+            saved_masters: Mutex::default(),
             changed: Notify::new(),
             path: Mutex::new(path),
             disk,
@@ -54,24 +53,31 @@ impl GroupFile {
         }
     }
 
+    /// Calls a function that may change the records, and has the files written if it does.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut KnownNames) -> T) -> T {
+        let mut names = self.names.lock();
+        let outcome = change(&mut names);
+        if std::mem::take(&mut names.is_changed) {
+            self.changed.notify_one();
+        }
+        outcome
+    }
+
     /// Writes the file; blocks.
     pub(crate) fn save(&self) -> Result<(), DiskError> {
         let path = self.path.lock();
         let Some(path) = &*path else { return Ok(()) };
-        let text = serde_json::to_vec_pretty(&*self.groups.lock()).expect("the keys are texts");
-        keep(&*self.disk, path, &text)?;
-        self.save_masters(&masters_path(path))
-    }
-
-    /// The masters change far less often than the groups.
-    fn save_masters(&self, path: &Path) -> Result<(), DiskError> {
-        let mut masters = self.masters.lock();
-        if !std::mem::take(&mut masters.is_changed) {
-            return Ok(());
+        let names = self.names.lock();
+        let groups = serde_json::to_vec_pretty(&names.groups()).expect("the keys are texts");
+        let masters = serde_json::to_vec_pretty(&names.holders()).expect("the keys are texts");
+        drop(names);
+        keep(&*self.disk, path, &groups)?;
+        let mut saved = self.saved_masters.lock();
+        if *saved != masters {
+            keep(&*self.disk, &masters_path(path), &masters)?;
+            *saved = masters;
         }
-        let text = serde_json::to_vec_pretty(&*masters).expect("the keys are texts");
-        drop(masters);
-        keep(&*self.disk, path, &text).inspect_err(|_| self.masters.lock().is_changed = true)
+        Ok(())
     }
 
     /// Why the file is outdated, while writes fail.
@@ -85,7 +91,7 @@ impl GroupFile {
     /// Gives the groups of the file their time to register, in which no other group replaces them.
     pub(crate) async fn await_groups(self: Arc<Self>) {
         tokio::time::sleep(REGISTERED_WITHIN).await;
-        self.groups.lock().stop_waiting();
+        self.names.lock().stop_waiting();
     }
 
     /// Writes the file after each change. Runs until it is dropped.

@@ -21,7 +21,7 @@ pub(crate) async fn check(
 ) -> Result<(), NamesrvError> {
     let is_closed = config.protection() == Protection::OwnMachine;
     let Some(path) = config.groups_path().filter(|_| is_closed) else { return Ok(()) };
-    let replicas = GroupFile::open(disk, Some(path.clone())).groups.lock().replicas_on_several_hosts();
+    let replicas = GroupFile::open(disk, Some(path.clone())).names.lock().replicas_on_several_hosts();
     match first_elsewhere(replicas, network).await {
         Some((broker_name, address)) => Err(NamesrvError::KnowsOtherMachine { broker_name, address, path }),
         None => Ok(()),

@@ -86,11 +86,8 @@ pub(super) fn forget_broker(state: &Arc<State>, request: &Request<'_>) -> Result
         state.order_file.changed.notify_one();
         state.lost.lock().remove(&broker_name);
         state.departures.lock().forget(&broker_name);
-        let had_rivals = state.group_file.masters.lock().forget_rivals(&broker_name);
-        let was_known = state.group_file.groups.lock().forget(&broker_name) || had_rivals;
-        if was_known {
-            // Also if this write fails: a disk that is full must not keep a group out.
-            state.group_file.changed.notify_one();
+        // It counts also if this write fails: a disk that is full must not keep a broker out.
+        if state.group_file.change(|names| names.forget(&broker_name)) {
             state.group_file.save()?;
         }
         state.save_order()?;

@@ -22,7 +22,7 @@ use super::{Answer, Request, masters, success};
 use crate::advertised::Advertised;
 use crate::departures::Departure;
 use crate::error::{NameTaken, Refusal, shown};
-use crate::known_groups::Claimant;
+use crate::known_names::Claimant;
 use crate::kv_config::ORDER_TOPIC_CONFIG;
 use crate::registration::{Master, Registered, Registration};
 use crate::route_table::{BrokerAddress, MASTER_ID, Queues, RouteTable};
@@ -54,7 +54,8 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
     {
         return answer;
     }
-    let judged = claimant.map(|claimant| (claimant, state.group_file.groups.lock().judge(&table, claimant)));
+    let judged =
+        claimant.map(|claimant| (claimant, state.group_file.names.lock().judge_claim(&table, claimant)));
     if let Some((claimant, verdict)) = judged
         && let Some(answer) = enforce(state, &mut table, request, &new, claimant, verdict)
     {
@@ -73,11 +74,15 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
     let rival = rival.map(str::to_owned);
     let registered = table.register(new, state.runtime.now());
     if matches!(registered, Registered::Accepted { .. }) {
-        applicant.into_iter().for_each(|applicant| masters::note(state, &table, applicant));
-        match judged {
-            Some((claimant, verdict)) => note_claim(state, &table, claimant, verdict),
-            None => state.group_file.groups.lock().note_outsider(&header.broker_name, &header.broker_addr),
-        }
+        state.group_file.change(|names| {
+            applicant
+                .into_iter()
+                .for_each(|applicant| names.note_holder(&table, applicant, state.runtime.now()));
+            match judged {
+                Some((claimant, verdict)) => names.note_claim(&table, claimant, verdict),
+                None => names.note_outsider(&header.broker_name, &header.broker_addr),
+            }
+        });
     }
     drop(table);
     // RocketMQ ignores such a registration. Our masters learn that they have no route.
@@ -137,12 +142,6 @@ fn claimant<'a>(
 ) -> Option<Claimant<'a>> {
     let claim: Claim = serde_json::from_str(command.ext_fields.get(own_fields::GROUP_CLAIM)?).ok()?;
     Some(Claimant { broker_name, address, claim, standbys: command.ext_fields.get(GROUP_STANDBYS) })
-}
-
-fn note_claim(state: &State, table: &RouteTable, claimant: Claimant<'_>, verdict: Verdict) {
-    if state.group_file.groups.lock().note(table, claimant, verdict) {
-        state.group_file.changed.notify_one();
-    }
 }
 
 /// The answer to a replica that may not have the id it asks for. A group that gets the name removes the one before from the routes.
@@ -316,17 +315,18 @@ pub(super) fn query_data_version(state: &State, request: &Request<'_>) -> Answer
     if command.ext_fields.contains(own_fields::GROUP_CLAIM) {
         let claimant = claimant(command, &header.broker_name, &header.broker_addr);
         if let Some(claimant) = claimant {
-            let verdict = state.group_file.groups.lock().judge(&table, claimant);
-            // The name passes only with a registration, which also replaces the routes.
-            if verdict == Verdict::Belongs {
-                note_claim(state, &table, claimant, verdict);
-            }
+            state.group_file.change(|names| {
+                // The name passes only with a registration, which also replaces the routes.
+                if names.judge_claim(&table, claimant) == Verdict::Belongs {
+                    names.note_claim(&table, claimant, Verdict::Belongs);
+                }
+            });
         }
         let claim = claimant.map(|claimant| claimant.claim).unwrap_or_default();
-        let groups = state.group_file.groups.lock();
-        let standbys = serde_json::to_string(&groups.standbys(&header.broker_name));
+        let names = state.group_file.names.lock();
+        let standbys = serde_json::to_string(&names.standbys(&header.broker_name));
         answer.ext_fields.insert(GROUP_STANDBYS, &standbys.expect("the keys are numbers"));
-        let group = groups.last(&table, &header.broker_name, claim);
+        let group = names.last_group(&table, &header.broker_name, claim);
         answer
             .ext_fields
             .insert(own_fields::KNOWN_GROUP, &serde_json::to_string(&group).expect("it has no maps"));

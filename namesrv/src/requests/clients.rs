@@ -141,13 +141,12 @@ pub(super) fn cluster_info(state: &State, request: &Request<'_>) -> Answer {
         return Ok(response);
     }
     let table = state.table.read();
-    let groups =
-        serde_json::to_string(&state.group_file.groups.lock().all(&table)).expect("the keys are texts");
-    let masters = state.group_file.masters.lock();
+    let names = state.group_file.names.lock();
+    let groups = serde_json::to_string(&names.known_groups(&table)).expect("the keys are texts");
     let mut displaced = table.displaced();
-    displaced.extend(masters.refused(now));
+    displaced.extend(names.refused(now));
     let displaced = serde_json::to_string(&displaced).expect("the keys are texts");
-    drop(masters);
+    drop(names);
     drop(table);
     let response = response.with_ext(KNOWN_GROUPS, &groups).with_ext(DISPLACED_BROKERS, &displaced);
     let waiting = serde_json::to_string(&state.waiting.lock().recent(now)).expect("it has no maps");

@@ -1,4 +1,4 @@
-//! The part of a registration that decides whether a master may have its broker name. `known_masters` has the rules.
+//! The part of a registration that decides whether a master may have its broker name. `known_names` has the rules.
 //!
 //! Always true: a registration waits only for the probe of another master, and without a lock.
 
@@ -10,7 +10,7 @@ use remoting::RemotingError;
 
 use super::{Answer, Request, brokers, reply, success};
 use crate::error::{NameTaken, Refusal, shown};
-use crate::known_masters::{Admission, Applicant, KnownMasters};
+use crate::known_names::{Admission, Applicant};
 use crate::registration::Registration;
 use crate::route_table::{MASTER_ID, NAME_BYTES_MAX, RouteTable};
 use crate::state::State;
@@ -74,6 +74,7 @@ pub(super) fn applicant<'a>(
         connection: new.connection,
         store: number(own_fields::STORE_ID).filter(|id| *id > 0),
         is_replica: new.raft_group,
+        is_empty: fields.contains(own_fields::EMPTY_STORE),
         is_copy: fields.contains(own_fields::COPIED_STORE),
         is_promoted: fields.contains(own_fields::PROMOTED),
         has_name: fields.contains(own_fields::HAS_NAME),
@@ -91,12 +92,7 @@ pub(super) fn keep_out(
     applicant: Applicant<'_>,
 ) -> Option<Answer> {
     let now = state.runtime.now();
-    let hides_group = request.command.ext_fields.contains(own_fields::EMPTY_STORE)
-        && state.group_file.groups.lock().has_messages(applicant.broker_name);
-    match change(state, |masters| masters.judge(table, applicant, state.started, now)) {
-        Admission::Granted | Admission::After { .. } if hides_group => {
-            Some(Err(refuse(state, request, applicant, NameTaken::OfGroup)))
-        }
+    match state.group_file.change(|names| names.admit(table, applicant, state.started, now)) {
         Admission::Granted => None,
         Admission::After { previous } => {
             Some(Ok(success().with_ext(own_fields::PREVIOUS_STORE, &previous.to_string())))
@@ -105,13 +101,6 @@ pub(super) fn keep_out(
             Some(Err(Refusal::Contested { connection, within, is_serving: applicant.is_serving() }))
         }
         Admission::Refused(reason) => Some(Err(refuse(state, request, applicant, reason))),
-    }
-}
-
-/// Records an applicant that is in the table, if it has id 0.
-pub(super) fn note(state: &State, table: &RouteTable, applicant: Applicant<'_>) {
-    if table.holder(applicant.broker_name, MASTER_ID) == Some(applicant.address) {
-        change(state, |masters| masters.note(table, applicant, state.runtime.now()));
     }
 }
 
@@ -127,14 +116,4 @@ pub(super) fn refuse(
         brokers::record_conflict(state, request, broker_name, &format!("{address} has no route: {reason}"));
     }
     Refusal::NameTaken { broker_name: shown(broker_name), reason }
-}
-
-fn change<T>(state: &State, change: impl FnOnce(&mut KnownMasters) -> T) -> T {
-    let mut masters = state.group_file.masters.lock();
-    let was_changed = masters.is_changed;
-    let outcome = change(&mut masters);
-    if masters.is_changed && !was_changed {
-        state.group_file.changed.notify_one();
-    }
-    outcome
 }

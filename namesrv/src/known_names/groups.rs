@@ -1,4 +1,4 @@
-//! The Raft group of each broker name, and how far it has committed (docs/adr/0071). Pure. `KnownGroup::judge` decides on a
+//! The Raft group of each broker name, and how far it has committed (docs/adr/0071). `KnownGroup::judge` decides on a
 //! claim, and this file keeps the facts for it.
 //!
 //! Always true: only the process that has id 0 of a name, or one that replaces the group, changes its identity or its last entry.
@@ -9,19 +9,16 @@ use daemon::machines::host_of;
 use raft_rules::{Claim, GroupIdentity, KnownGroup, Mark, Objection, Standbys, Verdict};
 use serde::{Deserialize, Serialize};
 
+use super::KnownNames;
+use super::rivals::Rivals;
 use crate::route_table::{ADDRESSES_MAX, MASTER_ID, RouteTable};
 
-/// How many refused copies of its group are remembered for a broker name.
-const RIVALS_MAX: usize = 64;
 /// The longest list of standbys that is kept for a broker name.
 const STANDBYS_BYTES_MAX: usize = 4096;
 
-/// The groups by broker name, which is also the form of the file.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct KnownGroups(BTreeMap<String, Entry>);
-
+/// A Raft group. This is also an entry in the file of groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Entry {
+pub(crate) struct Group {
     #[serde(flatten)]
     identity: GroupIdentity,
     committed: Mark,
@@ -31,8 +28,11 @@ struct Entry {
     /// The replicas of this group by address.
     #[serde(default)]
     replicas: BTreeMap<String, Replica>,
+    /// The restored copies that were refused, which are drills, by the generation in which each began. The leader's next report bars
+    /// them: until then that leader may be dead, and still registered.
     #[serde(default, rename = "outlived")]
-    rivals: Rivals,
+    #[serde(serialize_with = "Rivals::write_barred", deserialize_with = "Rivals::read_barred")]
+    rivals: Rivals<u64>,
     /// The groups with messages that release 0.9.0 or an earlier one has replaced. They are only read, to be logged.
     #[serde(default, skip_serializing)]
     replaced: Vec<serde_json::Value>,
@@ -55,17 +55,6 @@ struct Replica {
     leads: bool,
 }
 
-/// The restored copies that were refused, which are drills. Each is known by the generation in which it began.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-struct Rivals {
-    /// Since the leader's last report. That leader may be dead, and still registered.
-    #[serde(skip)]
-    recent: BTreeSet<u64>,
-    /// Before it. They stay refused, also while the group or this name server restarts.
-    barred: BTreeSet<u64>,
-}
-
 /// A replica and what it says of its group.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Claimant<'a> {
@@ -76,47 +65,45 @@ pub(crate) struct Claimant<'a> {
     pub(crate) standbys: Option<&'a str>,
 }
 
-impl KnownGroups {
-    /// The group that has a name.
-    fn get(&self, table: &RouteTable, name: &str, claim: Claim) -> Option<KnownGroup> {
-        self.last(table, name, claim).filter(|group| !group.is_forgotten)
+impl KnownNames {
+    fn group(&self, name: &str) -> Option<&Group> {
+        self.records.get(name)?.group.as_ref()
+    }
+
+    fn group_mut(&mut self, name: &str) -> Option<&mut Group> {
+        self.records.get_mut(name)?.group.as_mut()
     }
 
     /// The group that has or last had a name, for the replica with this claim.
-    pub(crate) fn last(&self, table: &RouteTable, name: &str, claim: Claim) -> Option<KnownGroup> {
-        let entry = self.0.get(name)?;
-        let is_awaited = entry.replicas.values().any(|replica| !replica.has_registered);
-        let registered = entry.replicas.keys().filter(|address| table.has_id(name, address)).count();
-        let master = table.holder(name, MASTER_ID).and_then(|address| entry.replicas.get(address));
-        let is_barred = entry.rivals.barred.contains(&claim.identity.restored_in);
+    pub(crate) fn last_group(&self, table: &RouteTable, name: &str, claim: Claim) -> Option<KnownGroup> {
+        let group = self.group(name)?;
+        let is_awaited = group.replicas.values().any(|replica| !replica.has_registered);
+        let registered = group.replicas.keys().filter(|address| table.has_id(name, address)).count();
+        let master = table.holder(name, MASTER_ID).and_then(|address| group.replicas.get(address));
+        let is_barred = group.rivals.get(&claim.identity.restored_in).is_some_and(|rival| rival.is_barred);
         Some(KnownGroup {
             is_running: is_awaited || registered > 0,
             has_leader: master.is_some_and(|replica| replica.leads),
             // Two replicas may be in an election.
             is_defended: is_awaited || registered > 1 || is_barred,
-            ..entry.record()
+            ..group.known()
         })
     }
 
-    pub(crate) fn all(&self, table: &RouteTable) -> BTreeMap<&str, KnownGroup> {
-        self.0
-            .keys()
-            .filter_map(|name| Some((name.as_str(), self.get(table, name, Claim::default())?)))
-            .collect()
-    }
-
-    /// Whether a group has a name, and has stored a message.
-    pub(crate) fn has_messages(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|entry| !entry.is_forgotten && !entry.is_empty)
+    /// The groups that have a name.
+    pub(crate) fn known_groups(&self, table: &RouteTable) -> BTreeMap<&str, KnownGroup> {
+        let known =
+            |name: &str| self.last_group(table, name, Claim::default()).filter(|group| !group.is_forgotten);
+        self.records.keys().filter_map(|name| Some((name.as_str(), known(name)?))).collect()
     }
 
     /// The broker name and the address of each replica whose group is on more than one host.
     pub(crate) fn replicas_on_several_hosts(&self) -> Vec<(String, String)> {
         let mut found = Vec::new();
-        for (name, entry) in self.0.iter().filter(|(_, entry)| !entry.is_forgotten) {
-            let hosts = BTreeSet::from_iter(entry.replicas.keys().map(|address| host_of(address)));
+        for (name, group) in self.groups().into_iter().filter(|(_, group)| group.has_name()) {
+            let hosts = BTreeSet::from_iter(group.replicas.keys().map(|address| host_of(address)));
             if hosts.len() > 1 {
-                found.extend(entry.replicas.keys().map(|address| (name.clone(), address.clone())));
+                found.extend(group.replicas.keys().map(|address| (name.to_owned(), address.clone())));
             }
         }
         found
@@ -124,25 +111,16 @@ impl KnownGroups {
 
     /// The standbys of the group that has a name.
     pub(crate) fn standbys(&self, name: &str) -> Standbys {
-        self.0.get(name).map(|entry| entry.standbys.clone()).unwrap_or_default()
-    }
-
-    /// Logs the replaced groups that an earlier release has recorded. The next write of the file drops them.
-    pub(crate) fn log_replaced(&self) {
-        for (name, entry) in &self.0 {
-            for group in &entry.replaced {
-                tracing::error!(broker_name = %name, %group, "under an earlier release, the present Raft group has replaced this one, and lacks its messages");
-            }
-        }
+        self.group(name).map(|group| group.standbys.clone()).unwrap_or_default()
     }
 
     /// Judges a claim, and remembers a rival. A request is judged once, before it changes the table.
-    pub(crate) fn judge(&mut self, table: &RouteTable, claimant: Claimant<'_>) -> Verdict {
+    pub(crate) fn judge_claim(&mut self, table: &RouteTable, claimant: Claimant<'_>) -> Verdict {
         let Claimant { broker_name: name, address, claim, .. } = claimant;
-        if self.0.get(name).is_some_and(|entry| !entry.has_member(claim)) {
+        if self.group(name).is_some_and(|group| !group.has_member(claim)) {
             self.note_outsider(name, address);
         }
-        let (Some(known), Some(entry)) = (self.last(table, name, claim), self.0.get_mut(name)) else {
+        let (Some(known), Some(group)) = (self.last_group(table, name, claim), self.group_mut(name)) else {
             return Verdict::Belongs;
         };
         if known.is_forgotten {
@@ -161,10 +139,7 @@ impl KnownGroups {
                 Verdict::Belongs
             }
             verdict @ Verdict::Refused(_) if known.is_restored_as(claim.identity) => {
-                let Rivals { recent, barred } = &mut entry.rivals;
-                if recent.len() + barred.len() < RIVALS_MAX && !barred.contains(&claim.identity.restored_in) {
-                    recent.insert(claim.identity.restored_in);
-                }
+                group.rivals.note(claim.identity.restored_in);
                 verdict
             }
             verdict => verdict,
@@ -173,90 +148,98 @@ impl KnownGroups {
 
     /// Notes that the process at this address is no replica of the group. An empty store does not keep a lost group running.
     pub(crate) fn note_outsider(&mut self, name: &str, address: &str) {
-        if let Some(entry) = self.0.get_mut(name) {
-            entry.replicas.remove(address);
+        if let Some(group) = self.group_mut(name) {
+            group.replicas.remove(address);
         }
     }
 
-    /// Takes the claim of a replica that is in the table. Returns whether the file has to be written.
-    pub(crate) fn note(&mut self, table: &RouteTable, claimant: Claimant<'_>, verdict: Verdict) -> bool {
+    /// Takes the claim of a replica that is in the table.
+    pub(crate) fn note_claim(&mut self, table: &RouteTable, claimant: Claimant<'_>, verdict: Verdict) {
         let Claimant { broker_name: name, address, claim, .. } = claimant;
         if !table.has_id(name, address) || matches!(verdict, Verdict::Refused(_)) {
-            return false;
+            return;
         }
-        if self.0.len() >= ADDRESSES_MAX {
-            self.0.retain(|_, entry| !entry.is_forgotten);
-        }
-        let before = self.0.get(name).filter(|entry| !entry.is_forgotten).cloned();
+        self.make_room(table);
+        let before = self.group(name).filter(|group| group.has_name()).cloned();
         let counts = has_id_0(table, claimant) || verdict == Verdict::Replaces;
-        if before.is_none() && (!counts || self.0.len() >= ADDRESSES_MAX) {
-            return false;
+        let is_full = || self.records.len() >= ADDRESSES_MAX && self.groups().len() >= ADDRESSES_MAX;
+        if before.is_none() && (!counts || is_full()) {
+            return;
         }
-        let mut entry = before.clone().unwrap_or_else(|| Entry { is_empty: true, ..Entry::default() });
+        let mut group = before.clone().unwrap_or_else(|| Group { is_empty: true, ..Group::default() });
         if verdict == Verdict::Replaces {
-            entry.pass_name_to(claim.identity);
+            group.pass_name_to(claim.identity);
         }
         if counts {
-            KnownGroup { identity: entry.identity, committed: entry.committed, .. } =
-                entry.record().after(&claim);
+            KnownGroup { identity: group.identity, committed: group.committed, .. } =
+                group.known().after(&claim);
         }
         // The leader may not have id 0 yet.
-        if counts || entry.has_member(claim) {
-            entry.is_empty &= claim.is_empty;
+        if counts || group.has_member(claim) {
+            group.is_empty &= claim.is_empty;
         }
         let leads = claim.committed.is_some();
         if counts && leads {
-            entry.rivals.barred.append(&mut entry.rivals.recent);
+            group.rivals.bar_all();
             let text = claimant.standbys.filter(|text| text.len() <= STANDBYS_BYTES_MAX);
             if let Some(standbys) = text.and_then(|text| serde_json::from_str(text).ok()) {
-                entry.standbys = standbys;
+                group.standbys = standbys;
             }
         }
-        entry.replicas.retain(|address, replica| !replica.has_registered || table.has_id(name, address));
-        if entry.has_member(claim) {
-            entry.replicas.insert(address.to_owned(), Replica { has_registered: true, leads });
+        group.replicas.retain(|address, replica| !replica.has_registered || table.has_id(name, address));
+        if group.has_member(claim) {
+            group.replicas.insert(address.to_owned(), Replica { has_registered: true, leads });
         }
-        let is_changed = before.as_ref() != Some(&entry);
-        self.0.insert(name.to_owned(), entry);
-        is_changed
+        self.is_changed |= before.as_ref() != Some(&group);
+        self.records.entry(name.to_owned()).or_default().group = Some(group);
     }
 
     /// Takes the replicas that have not registered since the start for down.
     pub(crate) fn stop_waiting(&mut self) {
-        self.0.values_mut().for_each(|entry| entry.replicas.retain(|_, replica| replica.has_registered));
-    }
-
-    /// Returns whether the name was known.
-    pub(crate) fn forget(&mut self, name: &str) -> bool {
-        let Some(entry) = self.0.get_mut(name) else { return false };
-        *entry = Entry {
-            identity: entry.identity,
-            committed: entry.committed,
-            is_forgotten: true,
-            ..Entry::default()
-        };
-        true
+        let groups = self.records.values_mut().filter_map(|record| record.group.as_mut());
+        groups.for_each(|group| group.replicas.retain(|_, replica| replica.has_registered));
     }
 }
 
-impl Entry {
+impl Group {
+    pub(super) fn has_name(&self) -> bool {
+        !self.is_forgotten
+    }
+
+    /// Whether it has the name, and has stored a message.
+    pub(super) fn has_messages(&self) -> bool {
+        self.has_name() && !self.is_empty
+    }
+
+    pub(super) fn forget(&mut self) {
+        let Self { identity, committed, .. } = *self;
+        *self = Self { identity, committed, is_forgotten: true, ..Self::default() };
+    }
+
+    /// Logs the replaced groups that an earlier release has recorded. The next write of the file drops them.
+    pub(super) fn log_replaced(&self, name: &str) {
+        for group in &self.replaced {
+            tracing::error!(broker_name = %name, %group, "under an earlier release, the present Raft group has replaced this one, and lacks its messages");
+        }
+    }
+
     /// Ends what was known only of the present group or generation.
     fn pass_name_to(&mut self, successor: GroupIdentity) {
         self.replicas.clear();
-        self.rivals.recent.clear();
-        if self.record().is_unrelated_to(successor) {
+        self.rivals.keep_barred();
+        if self.known().is_unrelated_to(successor) {
             self.standbys.clear();
         }
     }
 
-    fn record(&self) -> KnownGroup {
+    fn known(&self) -> KnownGroup {
         let Self { identity, committed, is_empty, is_forgotten, .. } = *self;
         KnownGroup { identity, committed, is_empty, is_forgotten, ..KnownGroup::default() }
     }
 
     /// Whether the claimant is a replica of this group. A follower that knows no id may be one of a group that was just founded.
     fn has_member(&self, claim: Claim) -> bool {
-        !self.record().is_another(claim.identity)
+        !self.known().is_another(claim.identity)
             && (claim.identity.id == self.identity.id || claim.committed.is_some())
     }
 }

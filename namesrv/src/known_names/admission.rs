@@ -1,0 +1,174 @@
+//! The rule by which a master or a replica gets a broker name (docs/adr/0002).
+//!
+//! Always true: a name passes to another store only after its master has left the table or refuses sends, and after that store has
+//! heard of its predecessor. Two brokers that both name no store, such as RocketMQ's, take id 0 from each other as they do at RocketMQ.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::rivals::Rival;
+use super::{Group, Holder, KnownNames, Record};
+use crate::error::NameTaken;
+use crate::route_table::{Live, MASTER_ID, RouteTable};
+
+/// How long a master may take to show that it is alive.
+const RESPONDS_WITHIN: Duration = Duration::from_secs(2);
+/// The same when its own store registers from another address. That is a restart, unless the disk was cloned.
+const ORIGINAL_RESPONDS_WITHIN: Duration = Duration::from_millis(250);
+/// A master that runs registers within this time after the name server's start: it tries every 2 s.
+const REGISTERED_WITHIN: Duration = Duration::from_secs(4);
+/// How long a rival waits for a master that has left, which covers a reboot.
+pub(crate) const RETURNS_WITHIN: Duration = Duration::from_secs(120);
+
+/// A process that registers as id 0, or as a replica.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Applicant<'a> {
+    pub(crate) broker_name: &'a str,
+    pub(crate) address: &'a str,
+    pub(crate) connection: u64,
+    /// The id of its store; `None` from replicas, RocketMQ and earlier releases.
+    pub(crate) store: Option<u64>,
+    pub(crate) is_replica: bool,
+    /// Whether it is a master whose store has never had a message.
+    pub(crate) is_empty: bool,
+    /// Whether its store is a copy of the one that drew the id.
+    pub(crate) is_copy: bool,
+    /// An operator has chosen this slave to replace its master, so it never becomes a rival.
+    pub(crate) is_promoted: bool,
+    /// Whether some name server keeps the name for it.
+    pub(crate) has_name: bool,
+    /// Whether it refuses sends, because a name server has said that the name is another broker's.
+    pub(crate) was_refused: bool,
+    /// The previous store that it has heard of.
+    pub(crate) succeeds: Option<u64>,
+    /// The connection of a master that has just responded to a probe.
+    pub(crate) responding: Option<u64>,
+}
+
+impl Applicant<'_> {
+    /// Whether it accepts sends under the route of some name server. It is then no rival at the others.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.has_name && !self.was_refused
+    }
+}
+
+/// What becomes of a registration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Granted,
+    /// The applicant first has to hear that this store had the name; 0 for one without an id.
+    After {
+        previous: u64,
+    },
+    /// The master on this connection keeps the name if it responds in time.
+    Contested {
+        connection: u64,
+        within: Duration,
+    },
+    Refused(NameTaken),
+}
+
+impl KnownNames {
+    /// Judges a registration before it changes the table, and remembers a rival. `started` is the start of the name server.
+    pub(crate) fn admit(
+        &mut self,
+        table: &RouteTable,
+        applicant: Applicant<'_>,
+        started: Instant,
+        now: Instant,
+    ) -> Admission {
+        let mut unknown = Record::default();
+        let Record { holder, group } = self.records.get_mut(applicant.broker_name).unwrap_or(&mut unknown);
+        let hides_group = applicant.is_empty && group.as_ref().is_some_and(Group::has_messages);
+        let admission = match holder {
+            // This name server may have lost its file.
+            None if applicant.was_refused && now < started + REGISTERED_WITHIN => {
+                Admission::Refused(NameTaken::Starting)
+            }
+            None => Admission::Granted,
+            Some(holder) if applicant.is_replica && holder.has_had_group => Admission::Granted,
+            Some(holder) => match holder.defend(table, applicant, now) {
+                Some(refusal @ Admission::Refused(_)) => {
+                    let is_rival = !applicant.is_promoted && !applicant.is_serving();
+                    self.is_changed |= is_rival && holder.note_rival(applicant, now);
+                    holder.note_refusal(applicant.address, now);
+                    refusal
+                }
+                Some(contested) => contested,
+                None => holder.admit_successor(applicant, started, now),
+            },
+        };
+        match admission {
+            Admission::Granted | Admission::After { .. } if hides_group => {
+                Admission::Refused(NameTaken::OfGroup)
+            }
+            admission => admission,
+        }
+    }
+
+    /// Records an applicant that is in the table, if it has id 0.
+    pub(crate) fn note_holder(&mut self, table: &RouteTable, applicant: Applicant<'_>, now: Instant) {
+        if table.holder(applicant.broker_name, MASTER_ID) == Some(applicant.address) {
+            self.make_room(table);
+            let record = self.records.entry(applicant.broker_name.to_owned()).or_default();
+            self.is_changed |= record.holder.get_or_insert_default().pass_to(applicant, now);
+        }
+    }
+
+    /// The brokers that are being refused: the broker name by address.
+    pub(crate) fn refused(&self, now: Instant) -> BTreeMap<&str, &str> {
+        let holders = self.holders().into_iter();
+        holders.flat_map(|(name, holder)| holder.refused(now).map(move |address| (address, name))).collect()
+    }
+}
+
+impl Holder {
+    /// The response while another process has id 0.
+    fn defend(&mut self, table: &RouteTable, applicant: Applicant<'_>, now: Instant) -> Option<Admission> {
+        let (address, live) = master_of(table, applicant.broker_name)?;
+        self.seen_at = Some(now);
+        if !self.excludes(address, live, applicant) {
+            return None;
+        }
+        // A known rival asks every 2 s, and must not remove a master that pauses once. A Raft group replaces its own leader.
+        let is_group = table.brokers.get(applicant.broker_name).is_some_and(|broker| broker.raft_group);
+        if applicant.responding == Some(live.connection) || self.as_rival(applicant).is_some() || is_group {
+            return Some(Admission::Refused(NameTaken::Held { address: address.to_owned() }));
+        }
+        let is_same_store = applicant.store == Some(self.store) && !applicant.is_copy;
+        let within = if is_same_store { ORIGINAL_RESPONDS_WITHIN } else { RESPONDS_WITHIN };
+        Some(Admission::Contested { connection: live.connection, within })
+    }
+
+    /// The response while no other process has id 0.
+    fn admit_successor(&self, applicant: Applicant<'_>, started: Instant, now: Instant) -> Admission {
+        let address = || self.address.clone();
+        let is_other_store = applicant.store.is_some_and(|store| store != self.store);
+        let is_starting = now < started + REGISTERED_WITHIN;
+        let may_be_running = is_starting && self.seen_at.is_none() && self.address != applicant.address;
+        match self.as_rival(applicant) {
+            Some(rival) if rival.is_barred && !applicant.has_name => {
+                Admission::Refused(NameTaken::Barred { address: address() })
+            }
+            Some(_) if now < self.seen_at.unwrap_or(started) + RETURNS_WITHIN => {
+                Admission::Refused(NameTaken::Awaited { address: address() })
+            }
+            _ if !is_other_store => Admission::Granted,
+            _ if may_be_running => Admission::Refused(NameTaken::Starting),
+            _ if applicant.succeeds == Some(self.store) => Admission::Granted,
+            _ => Admission::After { previous: self.store },
+        }
+    }
+
+    fn as_rival(&self, applicant: Applicant<'_>) -> Option<Rival> {
+        self.rivals.get(&self.rival_key(applicant)).filter(|_| !applicant.is_serving())
+    }
+}
+
+/// The process that has id 0 of a name.
+fn master_of<'a>(table: &'a RouteTable, name: &str) -> Option<(&'a str, &'a Live)> {
+    let address = table.holder(name, MASTER_ID)?;
+    // Its cluster may differ from that of a slave that has kept the name in the table.
+    let (_, live) = table.live.iter().find(|(broker, _)| broker.address == address)?;
+    Some((address, live))
+}
