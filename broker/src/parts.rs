@@ -261,7 +261,7 @@ impl BrokerParts {
         tables.extend(features.iter().flat_map(|feature| feature.tables()));
         let unread = Unread::new(&config, &topics, &groups, &offsets, &lite, &runtime);
         let floor = Arc::new(Floor::new(Arc::clone(&features), unread));
-        let arrivals = Arrivals::new(&long_polling, &features);
+        let arrivals = Arrivals::new(&long_polling, &features, Arc::clone(&registration));
         let refusals = Arc::new(RecentRefusals::new(machine.clone()));
         let owner = Arc::new(BrokerOwner {
             started_with: config.get(),

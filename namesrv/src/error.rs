@@ -11,8 +11,6 @@ use raft_rules::Objection;
 use remoting::RemotingError;
 use runtime::account::advice_to_write;
 
-use crate::known_names::RETURNS_WITHIN;
-
 /// Why a name server does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum NamesrvError {
@@ -81,9 +79,15 @@ pub enum NameTaken {
     #[error(
         "this broker has run beside the master at {address}, which may be restarting. The name passes {} s after that master \
          has left, or after mqadmin forgetBroker",
-        RETURNS_WITHIN.as_secs()
+        .wait.as_secs()
     )]
-    Awaited { address: String },
+    Awaited { address: String, wait: Duration },
+    #[error(
+        "another store has had this name since, at {address}, and has messages that this store lacks. To get them, start the broker \
+         on that store, which may lie below a mount point, and consume or export them. Afterwards, or to give them up, run mqadmin \
+         forgetBroker while only this store runs"
+    )]
+    Superseded { address: String },
     #[error(
         "this broker has run beside the master at {address}, which is down now. Start that master, or give up its messages with \
          mqadmin forgetBroker"

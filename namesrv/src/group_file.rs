@@ -69,7 +69,7 @@ impl GroupFile {
         let Some(path) = &*path else { return Ok(()) };
         let names = self.names.lock();
         let groups = serde_json::to_vec_pretty(&names.groups()).expect("the keys are texts");
-        let masters = serde_json::to_vec_pretty(&names.holders()).expect("the keys are texts");
+        let masters = serde_json::to_vec_pretty(&names.masters()).expect("the keys are texts");
         drop(names);
         keep(&*self.disk, path, &groups)?;
         let mut saved = self.saved_masters.lock();

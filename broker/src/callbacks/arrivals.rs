@@ -1,4 +1,4 @@
-//! Passes each newly visible message to long polling and to the features that follow the log.
+//! Passes each newly visible message to long polling, to the features that follow the log, and to the registration.
 //!
 //! Plain messages pass here too, so the features that do not follow the log are left out once, when the broker starts.
 
@@ -8,6 +8,7 @@ use store::{Arrival, ArrivalListener, LightArrival};
 
 use crate::feature::{Feature, OnArrival};
 use crate::message::LongPolling;
+use crate::topic::RegistrationBarrier;
 
 /// The parts that follow the log.
 pub(crate) struct Arrivals {
@@ -15,12 +16,17 @@ pub(crate) struct Arrivals {
     long_polling: Arc<LongPolling>,
     others: Box<[OnArrival]>,
     features: Box<[Arc<dyn Feature>]>,
+    registration: Arc<RegistrationBarrier>,
 }
 
 impl Arrivals {
-    pub(crate) fn new(long_polling: &Arc<LongPolling>, features: &[Arc<dyn Feature>]) -> Self {
+    pub(crate) fn new(
+        long_polling: &Arc<LongPolling>,
+        features: &[Arc<dyn Feature>],
+        registration: Arc<RegistrationBarrier>,
+    ) -> Self {
         let others = features.iter().filter_map(|feature| feature.on_arrival()).collect();
-        Self { long_polling: Arc::clone(long_polling), others, features: features.into() }
+        Self { long_polling: Arc::clone(long_polling), others, features: features.into(), registration }
     }
 }
 
@@ -28,6 +34,7 @@ impl ArrivalListener for Arrivals {
     fn arrived(&self, arrival: &Arrival<'_>) {
         self.long_polling.arrived(arrival);
         self.others.iter().for_each(|arrived| arrived(arrival));
+        self.registration.note_message();
     }
 
     fn light_arrived(&self, arrival: &LightArrival<'_>) {

@@ -1,6 +1,6 @@
 //! A classic master's claim to its broker name: what it says of its store, and what follows from the responses (docs/adr/0002).
 //!
-//! Always true: a name server lists a master in the place of an unrelated store only after the master has begun a loss epoch.
+//! Always true: a name server lists a master in the place of an unrelated store with messages only after the master has begun a loss epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,7 +86,13 @@ impl NameClaim {
         if self.store.applied() == 0 {
             request.ext_fields.insert(own_fields::EMPTY_STORE, "true");
         }
-        if self.id.origin == IdOrigin::Copied {
+        if self.barrier.awaits_first_message() {
+            request.ext_fields.insert(own_fields::REPORTS_FIRST_MESSAGE, "true");
+        }
+        if self.id.origin == IdOrigin::Restored {
+            request.ext_fields.insert(own_fields::RESTORED_STORE, "true");
+        }
+        if matches!(self.id.origin, IdOrigin::Copied | IdOrigin::Restored) {
             request.ext_fields.insert(own_fields::COPIED_STORE, "true");
         }
         if self.barrier.is_name_taken() {

@@ -29,6 +29,7 @@ pub(crate) struct RegistrationBarrier {
     servers: watch::Sender<BTreeMap<String, Server>>,
     is_withdrawn: AtomicBool,
     is_name_taken: AtomicBool,
+    awaits_first_message: AtomicBool,
 }
 
 impl RegistrationBarrier {
@@ -39,6 +40,7 @@ impl RegistrationBarrier {
             servers: watch::Sender::new(BTreeMap::new()),
             is_withdrawn: AtomicBool::new(false),
             is_name_taken: AtomicBool::new(false),
+            awaits_first_message: AtomicBool::new(false),
         };
         barrier.set_servers(servers);
         barrier
@@ -82,6 +84,23 @@ impl RegistrationBarrier {
     /// Whether they do. The master then refuses sends.
     pub(crate) fn is_name_taken(&self) -> bool {
         self.is_name_taken.load(SeqCst)
+    }
+
+    /// Records that the store is empty, so that its first message causes a registration.
+    pub(crate) fn await_first_message(&self) {
+        self.awaits_first_message.store(true, SeqCst);
+    }
+
+    /// Whether that message has yet to come.
+    pub(crate) fn awaits_first_message(&self) -> bool {
+        self.awaits_first_message.load(SeqCst)
+    }
+
+    /// Called for every message.
+    pub(crate) fn note_message(&self) {
+        if self.awaits_first_message() && self.awaits_first_message.swap(false, SeqCst) {
+            self.ask();
+        }
     }
 
     /// Requests a registration soon.

@@ -150,6 +150,18 @@ impl Site {
         }
     }
 
+    async fn forget(&self) {
+        let forget = RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-a");
+        assert_eq!(self.name_server_client().call(forget).await.code, 0);
+        sleep(RETRIED).await;
+    }
+
+    async fn restart_name_server(&mut self) {
+        sleep(Duration::from_secs(1)).await;
+        self.stop_name_server().await;
+        self.start_name_server();
+    }
+
     async fn send_code(&self, machine: u8) -> i32 {
         self.client(machine).call(send_request("TopicA", 0, "new", "")).await.code
     }
@@ -219,9 +231,7 @@ async fn a_lasting_rival_gets_the_name_only_from_an_operator() {
     site.start_name_server();
     let _second = site.start(2, &other, &[]).await;
     site.keeps(None, 200).await;
-    let forget = RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-a");
-    assert_eq!(site.name_server_client().call(forget).await.code, 0);
-    sleep(RETRIED).await;
+    site.forget().await;
     send(&site.client(2), 5, "new").await;
     assert_eq!(new_from(&site.client(2), "G", 3).await, 5);
 }
@@ -253,7 +263,105 @@ async fn an_empty_disk_begins_an_epoch_and_so_does_the_return_of_the_first_one()
     assert_eq!(new_from(&site.client(1), "G", 3).await, 5);
     stop(master).await;
     let _master = site.start(1, &disk, &[]).await;
+    site.forget().await;
     assert!(site.has_foreign_epoch(1).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_superseded_store_waits_until_the_messages_of_its_successor_are_given_up() {
+    let (mut site, master, real) = Site::serving().await;
+    stop(master).await;
+    let unmounted = MemDisk::new();
+    let master = site.start(1, &unmounted, &[]).await;
+    send(&site.client(1), 1, "new").await;
+    sleep(Duration::from_millis(50)).await;
+    // The name server hears nothing more of this store.
+    site.memory.refuse(host(1), host(NAMES));
+    stop(master).await;
+    site.memory.mend(host(1), host(NAMES));
+    // A store without messages in between changes nothing.
+    stop(site.start(1, &MemDisk::new(), &[]).await).await;
+    site.restart_name_server().await;
+
+    let master = site.start(1, &real, &[]).await;
+    site.keeps(None, 200).await;
+    assert_eq!(site.send_code(1).await, 14);
+    stop(master).await;
+    let master = site.start(1, &unmounted, &[]).await;
+    assert_eq!(site.routed().await, Some(address(1)));
+    assert_eq!(new_from(&site.client(1), "G", 0).await, 1);
+    stop(master).await;
+
+    let master = site.start(1, &real, &[]).await;
+    site.forget().await;
+    assert_eq!((site.routed().await, site.send_code(1).await), (Some(address(1)), 0));
+    stop(master).await;
+    let _master = site.start(1, &unmounted, &[]).await;
+    site.keeps(None, 10).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_backup_does_not_wait_for_the_successor_of_its_original() {
+    let (site, master, disk) = Site::serving().await;
+    stop(master).await;
+    let master = site.start(1, &MemDisk::new(), &[]).await;
+    send(&site.client(1), 5, "new").await;
+    sleep(RETRIED).await;
+    stop(master).await;
+    disk::replace_file(&disk, &Path::new("/store").join(store_dir::mark::RESTORED), b"").unwrap();
+    let _restored = site.start(1, &disk, &[]).await;
+    assert_eq!((site.routed().await, site.send_code(1).await), (Some(address(1)), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_without_messages_supersedes_no_store_and_hides_no_predecessor() {
+    for returns in [true, false] {
+        let (mut site, master, disk) = Site::serving().await;
+        stop(master).await;
+        stop(site.start(1, &MemDisk::new(), &[]).await).await;
+        site.restart_name_server().await;
+        let _master = site.start(1, &if returns { disk } else { MemDisk::new() }, &[]).await;
+        assert_eq!(site.routed().await, Some(address(1)));
+        send(&site.client(1), 5, "new").await;
+        assert_eq!(site.has_foreign_epoch(1).await, !returns);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_pod_has_the_name_within_seconds_after_the_old_one_has_stopped() {
+    for overlap in [1, 30] {
+        let (site, master, disk) = Site::serving().await;
+        stop(master).await;
+        let _other = site.other_name_server(&MemDisk::new());
+        let master = site.start(1, &disk, &[BOTH]).await;
+        sleep(Duration::from_secs(10)).await;
+        let _new = site.start(2, &MemDisk::new(), &[BOTH]).await;
+        site.keeps(Some(address(1)), overlap).await;
+        stop(master).await;
+        sleep(Duration::from_secs(8)).await;
+        assert_eq!(
+            [site.routed().await, site.routed_at(OTHER_NAMES).await],
+            [2, 2].map(|to| Some(address(to)))
+        );
+        send(&site.client(2), 5, "new").await;
+        assert_eq!(new_from(&site.client(2), "G", 3).await, 5);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_of_the_name_server_makes_no_newcomer_of_a_rival() {
+    for has_file in [true, false] {
+        let (mut site, master, _) = Site::serving().await;
+        let _second = site.start(2, &MemDisk::new(), &[]).await;
+        sleep(Duration::from_secs(60)).await;
+        if !has_file {
+            site.names_disk = MemDisk::new();
+        }
+        site.restart_name_server().await;
+        sleep(Duration::from_secs(10)).await;
+        stop(master).await;
+        site.keeps(None, 100).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -413,25 +521,26 @@ async fn a_new_group_does_not_take_the_name_of_a_live_master_and_its_conversion_
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_master_with_messages_takes_the_name_of_a_stopped_group_by_itself() {
-    for is_empty in [true, false] {
+async fn only_an_imported_master_takes_the_name_of_a_stopped_group_by_itself() {
+    for store in ["empty", "superseded", "imported"] {
         let (site, master, disk) = Site::serving().await;
         stop(master).await;
         let replica = site.start(2, &copy_of(&disk), &GROUP).await;
         sleep(Duration::from_secs(10)).await;
         stop(replica).await;
-        let disk = if is_empty { MemDisk::new() } else { disk };
+        if store == "imported" {
+            disk.remove(Path::new("/store/store-id")).unwrap();
+        }
+        let disk = if store == "empty" { MemDisk::new() } else { disk };
         let _master = site.start(1, &disk, &[]).await;
-        if is_empty {
+        if store != "imported" {
             site.keeps(None, 200).await;
             assert_eq!(site.send_code(1).await, 14);
-            let forget =
-                RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-a");
-            assert_eq!(site.name_server_client().call(forget).await.code, 0);
-            sleep(RETRIED).await;
+            site.forget().await;
         }
         assert_eq!(site.routed().await, Some(address(1)));
-        assert_eq!(site.send_code(1).await, 0);
+        send(&site.client(1), 5, "new").await;
+        assert_eq!(site.has_foreign_epoch(1).await, store != "imported", "{store}");
     }
 }
 

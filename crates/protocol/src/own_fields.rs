@@ -62,8 +62,12 @@ pub const PROMOTED: &str = "promoted";
 pub const HAS_NAME: &str = "hasName";
 /// In such a registration: the store has never had a message.
 pub const EMPTY_STORE: &str = "emptyStore";
-/// In the response to such a registration: it was not applied, because this other store had the name last; 0 if that named no id. In
-/// the next registration: the master has protected that store's consumers.
+/// Beside [`EMPTY_STORE`]: the master registers again as soon as it has stored a message. Release 0.10.0 may take 30 s.
+pub const REPORTS_FIRST_MESSAGE: &str = "reportsFirstMessage";
+/// Beside [`COPIED_STORE`]: an operator has restored the store in the place of a later one.
+pub const RESTORED_STORE: &str = "restoredStore";
+/// In the response to such a registration: it was not applied, because this other store or group had messages under the name last; 0
+/// if that named no id. In the next registration: the master has protected its consumers.
 pub const PREVIOUS_STORE: &str = "previousStore";
 /// In a refusal of a registration: the broker name is kept for another broker. In a registration, and in the response to
 /// a name server's probe: the master refuses sends for that reason.

@@ -42,6 +42,8 @@ pub struct KnownGroup {
     pub is_defended: bool,
     /// Whether it has never stored a message, according to its leaders.
     pub is_empty: bool,
+    /// Whether no group and no master has ever stored a message under the name. No consumer then has an offset to be protected.
+    pub name_is_unused: bool,
     /// Whether an operator has given the group up. It keeps no replica out, and only tells one what was lost.
     pub is_forgotten: bool,
 }
@@ -94,7 +96,8 @@ impl KnownGroup {
         let (known, claimed) = (self.identity, claim.identity);
         if self.is_another(claimed) {
             // A store without a majority does not ask for the name, unless an operator has restored it.
-            let is_ready = self.is_restored_as(claimed) || (claim.committed.is_some() && !claim.lacks_epoch);
+            let is_ready =
+                self.is_restored_as(claimed) || (claim.committed.is_some() && !self.awaits_epoch(claim));
             return if is_ready && self.yields_to(claimed) {
                 Verdict::Replaces
             } else {
@@ -116,6 +119,11 @@ impl KnownGroup {
             _ if known.is_retired_by(claimed.generation) => Verdict::Replaces,
             _ => Verdict::Belongs,
         }
+    }
+
+    /// Whether the consumers of this name would carry their offsets into the claimant's log.
+    pub fn awaits_epoch(&self, claim: &Claim) -> bool {
+        claim.lacks_epoch && !self.name_is_unused
     }
 
     /// Why a replica with this claim may not have the name.

@@ -28,8 +28,10 @@ pub struct StoreId {
 pub enum IdOrigin {
     /// An earlier start has drawn it.
     Kept,
-    /// An earlier start has drawn it, and this store is a copy or a backup of that one.
+    /// An earlier start has drawn it, and this store is a copy of that one.
     Copied,
+    /// An earlier start has drawn it, and an operator has restored this store from a backup of that one.
+    Restored,
     /// This start has drawn it, for a store that is new, imported, restored from an object store, or of an earlier release.
     Drawn,
     /// This start has drawn it, for a store that was a slave's.
@@ -59,8 +61,12 @@ impl OwnedStore {
         let text = self.recall(mark::STORE_ID).filter(|_| self.facts().usage != Usage::Unused);
         if let Some(number) = text.as_deref().and_then(|text| text.parse().ok()).filter(|number| *number > 0)
         {
-            let is_copy = matches!(self.facts().origin, Origin::Copy | Origin::Restored);
-            return StoreId { number, origin: if is_copy { IdOrigin::Copied } else { IdOrigin::Kept } };
+            let origin = match self.facts().origin {
+                Origin::Copy => IdOrigin::Copied,
+                Origin::Restored => IdOrigin::Restored,
+                _ => IdOrigin::Kept,
+            };
+            return StoreId { number, origin };
         }
         let number = draw().max(1);
         self.remember(mark::STORE_ID, &number.to_string());

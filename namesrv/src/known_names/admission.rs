@@ -1,11 +1,13 @@
 //! The rule by which a master or a replica gets a broker name (docs/adr/0002).
 //!
 //! Always true: a name passes to another store only after its master has left the table or refuses sends, and after that store has
-//! heard of its predecessor. Two brokers that both name no store, such as RocketMQ's, take id 0 from each other as they do at RocketMQ.
+//! heard of its predecessor. A store that has had the name before hides its successor's messages only on an operator's word. Two
+//! brokers that both name no store, such as RocketMQ's, take id 0 from each other as they do at RocketMQ.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::history::History;
 use super::rivals::Rival;
 use super::{Group, Holder, KnownNames, Record};
 use crate::error::NameTaken;
@@ -18,7 +20,11 @@ const ORIGINAL_RESPONDS_WITHIN: Duration = Duration::from_millis(250);
 /// A master that runs registers within this time after the name server's start: it tries every 2 s.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(4);
 /// How long a rival waits for a master that has left, which covers a reboot.
-pub(crate) const RETURNS_WITHIN: Duration = Duration::from_secs(120);
+const RETURNS_WITHIN: Duration = Duration::from_secs(120);
+/// A master that leaves within this time after a newcomer's start is being replaced. A deployment first waits until that is ready.
+const REPLACED_WITHIN: Duration = Duration::from_secs(35);
+/// How long that newcomer waits, which covers the restart of a process.
+const RESTARTS_WITHIN: Duration = Duration::from_secs(5);
 
 /// A process that registers as id 0, or as a replica.
 #[derive(Debug, Clone, Copy)]
@@ -31,6 +37,10 @@ pub(crate) struct Applicant<'a> {
     pub(crate) is_replica: bool,
     /// Whether it is a master whose store has never had a message.
     pub(crate) is_empty: bool,
+    /// Whether it also reports its first message at once. Any other master may have messages.
+    pub(crate) is_unused: bool,
+    /// Whether an operator has restored its store, and has thereby given up later messages.
+    pub(crate) is_restored: bool,
     /// Whether its store is a copy of the one that drew the id.
     pub(crate) is_copy: bool,
     /// An operator has chosen this slave to replace its master, so it never becomes a rival.
@@ -56,7 +66,7 @@ impl Applicant<'_> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Admission {
     Granted,
-    /// The applicant first has to hear that this store had the name; 0 for one without an id.
+    /// The applicant first has to hear that this store or group had messages under the name; 0 for one without an id.
     After {
         previous: u64,
     },
@@ -78,26 +88,32 @@ impl KnownNames {
         now: Instant,
     ) -> Admission {
         let mut unknown = Record::default();
-        let Record { holder, group } = self.records.get_mut(applicant.broker_name).unwrap_or(&mut unknown);
+        let Record { holder, group, history } =
+            self.records.get_mut(applicant.broker_name).unwrap_or(&mut unknown);
         let hides_group = applicant.is_empty && group.as_ref().is_some_and(Group::has_messages);
+        let is_starting = now < started + REGISTERED_WITHIN;
         let admission = match holder {
             // This name server may have lost its file.
-            None if applicant.was_refused && now < started + REGISTERED_WITHIN => {
-                Admission::Refused(NameTaken::Starting)
-            }
+            None if applicant.was_refused && is_starting => Admission::Refused(NameTaken::Starting),
             None => Admission::Granted,
             Some(holder) if applicant.is_replica && holder.has_had_group => Admission::Granted,
             Some(holder) => match holder.defend(table, applicant, now) {
                 Some(refusal @ Admission::Refused(_)) => {
                     let is_rival = !applicant.is_promoted && !applicant.is_serving();
-                    self.is_changed |= is_rival && holder.note_rival(applicant, now);
-                    holder.note_refusal(applicant.address, now);
+                    // A rival that has waited for long asks as soon as the name server has started.
+                    let is_newcomer = applicant.is_empty && !(applicant.was_refused && is_starting);
+                    self.is_changed |= is_rival && holder.note_rival(applicant, is_newcomer, now);
                     refusal
                 }
                 Some(contested) => contested,
-                None => holder.admit_successor(applicant, started, now),
+                None => holder.admit_successor(history, applicant, started, now),
             },
         };
+        if let (Some(holder), Admission::Refused(NameTaken::Held { .. } | NameTaken::Superseded { .. })) =
+            (holder, &admission)
+        {
+            holder.note_refusal(applicant.address, now);
+        }
         match admission {
             Admission::Granted | Admission::After { .. } if hides_group => {
                 Admission::Refused(NameTaken::OfGroup)
@@ -111,13 +127,19 @@ impl KnownNames {
         if table.holder(applicant.broker_name, MASTER_ID) == Some(applicant.address) {
             self.make_room(table);
             let record = self.records.entry(applicant.broker_name.to_owned()).or_default();
-            self.is_changed |= record.holder.get_or_insert_default().pass_to(applicant, now);
+            let holder = record.holder.get_or_insert_default();
+            self.is_changed |= holder.pass_to(applicant, now);
+            // A replica's claim says whether its group has messages.
+            if !applicant.is_replica && !applicant.is_unused {
+                self.is_changed |= record.history.note(holder.store, applicant.address);
+            }
         }
     }
 
     /// The brokers that are being refused: the broker name by address.
     pub(crate) fn refused(&self, now: Instant) -> BTreeMap<&str, &str> {
-        let holders = self.holders().into_iter();
+        let holders =
+            self.records.iter().filter_map(|(name, record)| Some((name.as_str(), record.holder.as_ref()?)));
         holders.flat_map(|(name, holder)| holder.refused(now).map(move |address| (address, name))).collect()
     }
 }
@@ -141,23 +163,50 @@ impl Holder {
     }
 
     /// The response while no other process has id 0.
-    fn admit_successor(&self, applicant: Applicant<'_>, started: Instant, now: Instant) -> Admission {
-        let address = || self.address.clone();
-        let is_other_store = applicant.store.is_some_and(|store| store != self.store);
-        let is_starting = now < started + REGISTERED_WITHIN;
-        let may_be_running = is_starting && self.seen_at.is_none() && self.address != applicant.address;
-        match self.as_rival(applicant) {
-            Some(rival) if rival.is_barred && !applicant.has_name => {
-                Admission::Refused(NameTaken::Barred { address: address() })
-            }
-            Some(_) if now < self.seen_at.unwrap_or(started) + RETURNS_WITHIN => {
-                Admission::Refused(NameTaken::Awaited { address: address() })
-            }
-            _ if !is_other_store => Admission::Granted,
-            _ if may_be_running => Admission::Refused(NameTaken::Starting),
-            _ if applicant.succeeds == Some(self.store) => Admission::Granted,
-            _ => Admission::After { previous: self.store },
+    fn admit_successor(
+        &self,
+        history: &History,
+        applicant: Applicant<'_>,
+        started: Instant,
+        now: Instant,
+    ) -> Admission {
+        if let Some(reason) = self.reason_to_wait(history, applicant, started, now) {
+            return Admission::Refused(reason);
         }
+        // A Raft group leaves the id of the last master in place.
+        let other_store =
+            applicant.store.filter(|store| *store != self.store || history.has_superseded(*store));
+        let Some(store) = other_store else { return Admission::Granted };
+        if now < started + REGISTERED_WITHIN && self.seen_at.is_none() && self.address != applicant.address {
+            return Admission::Refused(NameTaken::Starting);
+        }
+        match history.predecessor_of(store) {
+            Some(previous) if applicant.succeeds != Some(previous) => Admission::After { previous },
+            _ => Admission::Granted,
+        }
+    }
+
+    /// Why a store that is superseded or a rival does not get the name now.
+    fn reason_to_wait(
+        &self,
+        history: &History,
+        applicant: Applicant<'_>,
+        started: Instant,
+        now: Instant,
+    ) -> Option<NameTaken> {
+        let returning = applicant.store.filter(|_| !applicant.is_restored && !applicant.is_serving());
+        if let Some(address) = returning.and_then(|store| history.successor_of(store)) {
+            return Some(NameTaken::Superseded { address: address.to_owned() });
+        }
+        let (rival, address) = (self.as_rival(applicant)?, self.address.clone());
+        if rival.is_barred && !applicant.has_name {
+            return Some(NameTaken::Barred { address });
+        }
+        let left_at = self.seen_at.unwrap_or(started);
+        let replaces =
+            rival.is_newcomer && rival.since.is_some_and(|since| left_at < since + REPLACED_WITHIN);
+        let wait = if replaces { RESTARTS_WITHIN } else { RETURNS_WITHIN };
+        (now < left_at + wait).then_some(NameTaken::Awaited { address, wait })
     }
 
     fn as_rival(&self, applicant: Applicant<'_>) -> Option<Rival> {

@@ -76,7 +76,8 @@ impl KnownNames {
 
     /// The group that has or last had a name, for the replica with this claim.
     pub(crate) fn last_group(&self, table: &RouteTable, name: &str, claim: Claim) -> Option<KnownGroup> {
-        let group = self.group(name)?;
+        let record = self.records.get(name)?;
+        let group = record.group.as_ref()?;
         let is_awaited = group.replicas.values().any(|replica| !replica.has_registered);
         let registered = group.replicas.keys().filter(|address| table.has_id(name, address)).count();
         let master = table.holder(name, MASTER_ID).and_then(|address| group.replicas.get(address));
@@ -86,6 +87,7 @@ impl KnownNames {
             has_leader: master.is_some_and(|replica| replica.leads),
             // Two replicas may be in an election.
             is_defended: is_awaited || registered > 1 || is_barred,
+            name_is_unused: group.is_empty && record.history.is_empty(),
             ..group.known()
         })
     }
@@ -125,8 +127,9 @@ impl KnownNames {
         };
         if known.is_forgotten {
             // Its consumers may still run, and only this record tells the next leader to begin a loss epoch for them.
-            let is_early =
-                claim.committed.is_some() && claim.lacks_epoch && known.is_unrelated_to(claim.identity);
+            let is_early = claim.committed.is_some()
+                && known.awaits_epoch(&claim)
+                && known.is_unrelated_to(claim.identity);
             let objection = Objection::AnotherGroup { known: known.identity, claimed: claim.identity };
             return if is_early { Verdict::Refused(objection) } else { Verdict::Belongs };
         }
@@ -191,7 +194,12 @@ impl KnownNames {
             group.replicas.insert(address.to_owned(), Replica { has_registered: true, leads });
         }
         self.is_changed |= before.as_ref() != Some(&group);
-        self.records.entry(name.to_owned()).or_default().group = Some(group);
+        let record = self.records.entry(name.to_owned()).or_default();
+        // A replica without id 0 can be the first to report a message. Its later reports say nothing of who has the name.
+        if !group.is_empty && (counts || before.is_some_and(|before| before.is_empty)) {
+            self.is_changed |= record.history.note(group.id(), address);
+        }
+        record.group = Some(group);
     }
 
     /// Takes the replicas that have not registered since the start for down.
@@ -202,6 +210,10 @@ impl KnownNames {
 }
 
 impl Group {
+    pub(super) fn id(&self) -> u64 {
+        self.identity.id
+    }
+
     pub(super) fn has_name(&self) -> bool {
         !self.is_forgotten
     }
@@ -212,8 +224,8 @@ impl Group {
     }
 
     pub(super) fn forget(&mut self) {
-        let Self { identity, committed, .. } = *self;
-        *self = Self { identity, committed, is_forgotten: true, ..Self::default() };
+        let Self { identity, committed, is_empty, .. } = *self;
+        *self = Self { identity, committed, is_empty, is_forgotten: true, ..Self::default() };
     }
 
     /// Logs the replaced groups that an earlier release has recorded. The next write of the file drops them.

@@ -14,10 +14,10 @@ const OVERLAP_MAX: Duration = Duration::from_secs(300);
 /// How long a refused broker is reported after its last attempt.
 const REPORTED_FOR: Duration = Duration::from_secs(10);
 
-/// A master, or the leader of a Raft group. This is also an entry in the file of masters.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// A master, or the leader of a Raft group.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Holder {
+pub(super) struct Holder {
     /// The last store that has named its id; 0 for none. It stays while its broker runs an earlier release.
     pub(super) store: u64,
     pub(super) address: String,
@@ -72,10 +72,11 @@ impl Holder {
     }
 
     /// Returns whether the file has to be written.
-    pub(super) fn note_rival(&mut self, applicant: Applicant<'_>, now: Instant) -> bool {
+    pub(super) fn note_rival(&mut self, applicant: Applicant<'_>, is_newcomer: bool, now: Instant) -> bool {
         let key = self.rival_key(applicant);
         let was_barred = self.rivals.get(&key).map(|rival| rival.is_barred);
         let rival = self.rivals.note(key);
+        rival.is_newcomer |= is_newcomer && was_barred.is_none();
         rival.is_barred |= now >= *rival.since.get_or_insert(now) + OVERLAP_MAX;
         was_barred != Some(rival.is_barred)
     }

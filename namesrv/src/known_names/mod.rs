@@ -4,14 +4,18 @@
 
 mod admission;
 mod groups;
+mod history;
 mod holder;
 mod rivals;
 
 use std::collections::BTreeMap;
 
-pub(crate) use self::admission::{Admission, Applicant, RETURNS_WITHIN};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::admission::{Admission, Applicant};
 pub(crate) use self::groups::{Claimant, Group};
-pub(crate) use self::holder::Holder;
+use self::history::History;
+use self::holder::Holder;
 use crate::route_table::{ADDRESSES_MAX, RouteTable};
 
 /// The records by broker name.
@@ -29,18 +33,36 @@ struct Record {
     holder: Option<Holder>,
     /// The Raft group that has or last had the name.
     group: Option<Group>,
+    history: History,
+}
+
+/// An entry in the file of masters.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MasterEntry {
+    #[serde(flatten)]
+    holder: Holder,
+    /// Release 0.10.0 ignores it, and writes the file without it.
+    history: Option<History>,
 }
 
 impl KnownNames {
-    /// Joins the contents of the two files.
-    pub(crate) fn read(groups: BTreeMap<String, Group>, holders: BTreeMap<String, Holder>) -> Self {
+    /// Joins the contents of the two files. Where they have no history, the last holder counts as one with messages.
+    pub(crate) fn read(groups: BTreeMap<String, Group>, masters: BTreeMap<String, MasterEntry>) -> Self {
         let mut records = BTreeMap::<String, Record>::new();
         for (name, group) in groups {
             group.log_replaced(&name);
-            records.entry(name).or_default().group = Some(group);
+            let record = records.entry(name).or_default();
+            record.history.note(group.id(), "");
+            record.group = Some(group);
         }
-        for (name, holder) in holders {
-            records.entry(name).or_default().holder = Some(holder);
+        for (name, MasterEntry { holder, history }) in masters {
+            let record = records.entry(name).or_default();
+            match history {
+                Some(history) => record.history = history,
+                None if holder.store == 0 && record.group.is_some() => {}
+                None => _ = record.history.note(holder.store, &holder.address),
+            }
+            record.holder = Some(holder);
         }
         Self { records, is_changed: false }
     }
@@ -54,11 +76,11 @@ impl KnownNames {
     }
 
     /// The content of the file of masters.
-    pub(crate) fn holders(&self) -> BTreeMap<&str, &Holder> {
-        self.records
-            .iter()
-            .filter_map(|(name, record)| Some((name.as_str(), record.holder.as_ref()?)))
-            .collect()
+    pub(crate) fn masters(&self) -> BTreeMap<&str, MasterEntry> {
+        let entry = |record: &Record| {
+            Some(MasterEntry { holder: record.holder.clone()?, history: Some(record.history.clone()) })
+        };
+        self.records.iter().filter_map(|(name, record)| Some((name.as_str(), entry(record)?))).collect()
     }
 
     /// Lets any broker have the name once its holder has left. The holder stays known, because its consumers may still run. Returns
@@ -67,7 +89,7 @@ impl KnownNames {
         let Some(record) = self.records.get_mut(name) else { return false };
         let had_rivals = record.holder.as_mut().is_some_and(Holder::forget);
         record.group.iter_mut().for_each(Group::forget);
-        let was_known = had_rivals || record.group.is_some();
+        let was_known = record.history.give_up() || had_rivals || record.group.is_some();
         self.is_changed |= was_known;
         was_known
     }
@@ -99,6 +121,27 @@ mod tests {
             serde_json::from_str(masters).unwrap(),
         );
         assert_eq!(serde_json::to_value(names.groups()).unwrap(), groups);
-        assert_eq!(serde_json::to_string(&names.holders()).unwrap(), masters);
+        let mut written = serde_json::to_value(names.masters()).unwrap();
+        written["a"].as_object_mut().unwrap().remove("history").unwrap();
+        assert_eq!(written, serde_json::from_str::<serde_json::Value>(masters).unwrap());
+        assert_eq!(names.records["a"].history.predecessor_of(8), Some(7));
+        assert!(!names.records["b"].history.is_empty());
+    }
+
+    /// That release reads an entry as a [`Holder`].
+    #[test]
+    fn the_history_outlasts_a_restart_and_does_not_disturb_a_rollback() {
+        let mut names = KnownNames::default();
+        for (name, stores) in [("unused", &[][..]), ("used", &[u64::MAX, 7])] {
+            let record = names.records.entry(name.to_owned()).or_default();
+            record.holder.get_or_insert_default().store = 9;
+            stores.iter().for_each(|store| _ = record.history.note(*store, "h:1"));
+        }
+        let text = serde_json::to_string(&names.masters()).unwrap();
+        let read = KnownNames::read(BTreeMap::new(), serde_json::from_str(&text).unwrap());
+        let earlier: BTreeMap<String, Holder> = serde_json::from_str(&text).unwrap();
+        for name in ["unused", "used"] {
+            assert_eq!((&read.records[name].history, earlier[name].store), (&names.records[name].history, 9));
+        }
     }
 }

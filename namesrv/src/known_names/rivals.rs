@@ -23,6 +23,9 @@ pub(super) struct Rival {
     /// Its first refusal since the name server's start.
     #[serde(skip)]
     pub(super) since: Option<Instant>,
+    /// Whether it was empty then, and had not waited before. It may be a replacement that starts before the master stops.
+    #[serde(skip)]
+    pub(super) is_newcomer: bool,
 }
 
 impl<K: Ord + Clone> Rivals<K> {

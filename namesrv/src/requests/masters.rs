@@ -75,6 +75,8 @@ pub(super) fn applicant<'a>(
         store: number(own_fields::STORE_ID).filter(|id| *id > 0),
         is_replica: new.raft_group,
         is_empty: fields.contains(own_fields::EMPTY_STORE),
+        is_unused: fields.contains(own_fields::REPORTS_FIRST_MESSAGE),
+        is_restored: fields.contains(own_fields::RESTORED_STORE),
         is_copy: fields.contains(own_fields::COPIED_STORE),
         is_promoted: fields.contains(own_fields::PROMOTED),
         has_name: fields.contains(own_fields::HAS_NAME),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
 use daemon::suggestion;
-use diagnostics::KNOWN_GROUPS;
+use diagnostics::{DISPLACED_BROKERS, KNOWN_GROUPS};
 use protocol::body::ClusterInfo;
 use protocol::header::ForgetBrokerRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
@@ -27,8 +27,8 @@ pub(crate) const COMMAND: Command = Command {
 /// What one name server is to forget.
 struct Record<'a> {
     name_server: &'a str,
-    /// Whether it knows a Raft group without a leader. Otherwise it only knows that the broker has left.
-    has_group: bool,
+    /// Whether it knows a Raft group without a leader, or keeps a master waiting. Otherwise it only knows that the broker has left.
+    is_awaited: bool,
     description: String,
 }
 
@@ -60,19 +60,22 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
             format!("It was {}, and had committed {}. {messages}.", group.identity, group.committed)
         });
         let brokers = read_body::<ClusterInfo>(address, &response)?.broker_addr_table;
-        let registered = brokers.get(name).filter(|_| group.is_none());
+        // The slaves of a master that waits for this command may be registered.
+        let has_master = brokers.get(name).is_some_and(|broker| broker.broker_addrs.contains_key(&0));
+        let waiting = refused_master(&response, name).filter(|_| !has_master).map(|master| {
+            format!("The master at {master} gets the name. This gives up the messages of the store that had it last.")
+        });
+        let is_awaited = group.is_some() || waiting.is_some();
+        let registered = brokers.get(name).filter(|_| !is_awaited);
         if let Some(broker) = registered {
             running = Some((address, joined(broker.broker_addrs.values())));
         }
-        let facts = Vec::from_iter(left.filter(|_| registered.is_none()).into_iter().chain(known));
+        let facts =
+            Vec::from_iter(left.filter(|_| registered.is_none()).into_iter().chain(known).chain(waiting));
         if facts.is_empty() {
             unaware.push(address);
         } else {
-            remembering.push(Record {
-                name_server: address,
-                has_group: group.is_some(),
-                description: facts.join(" "),
-            });
+            remembering.push(Record { name_server: address, is_awaited, description: facts.join(" ") });
         }
         others.extend(lost.into_keys().chain(groups.into_keys()));
     }
@@ -80,7 +83,8 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         unaware.clear();
     }
     // A name server that missed this command before still refuses the group that runs now.
-    if let Some((address, processes)) = running.filter(|_| !remembering.iter().any(|record| record.has_group))
+    if let Some((address, processes)) =
+        running.filter(|_| !remembering.iter().any(|record| record.is_awaited))
     {
         bail!(
             "{name} is registered at {address}, with {processes}: drain it with mqadmin drainBroker, and stop it. A name server drops a \
@@ -127,4 +131,11 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         "Done. The keys of its ordered topics move to the other broker names. Restart Rust producers that are older than 0.10.0: they keep those keys for it.".to_owned()
     };
     say(out, end)
+}
+
+/// The address of a master that this name server refuses under the name.
+fn refused_master(response: &RemotingCommand, name: &str) -> Option<String> {
+    let refused: BTreeMap<String, String> =
+        serde_json::from_str(response.ext_fields.get(DISPLACED_BROKERS)?).ok()?;
+    refused.into_iter().find_map(|(address, of)| (of == name).then_some(address))
 }

@@ -111,9 +111,9 @@ impl RaftReplica {
         self.naming.prepared.lock().is_new = is_new;
         let is_first_leader = is_new || !self.record.has_had_leader();
         // A restore or an import knows best what it has lost.
-        if let Some(other) =
-            predecessor.filter(|other| is_first_leader && !other.is_restored_as(self.group_identity()))
-        {
+        if let Some(other) = predecessor.filter(|other| {
+            is_first_leader && !other.name_is_unused && !other.is_restored_as(self.group_identity())
+        }) {
             tracing::warn!(
                 "the name servers have known this broker name as that of {}, which had committed {}. This is another group, without \
                  those entries",

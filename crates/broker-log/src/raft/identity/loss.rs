@@ -50,7 +50,9 @@ impl RaftReplica {
     pub(in crate::raft) async fn begin_epoch_for_name(&self, term: u64) {
         // Stores that return at the same addresses get those consumers before they get the name.
         let has_returned = self.log.loss().is_some()
-            && self.predecessor().is_some_and(|other| other.is_unrelated_to(self.group_identity()));
+            && self
+                .predecessor()
+                .is_some_and(|other| !other.name_is_unused && other.is_unrelated_to(self.group_identity()));
         let due = (has_returned || self.is_offered_name()).then_some(term);
         if due.is_some() && self.naming.prepared.lock().epoch_begun != due {
             tracing::warn!("another group has had this broker name; its consumers will be moved back");

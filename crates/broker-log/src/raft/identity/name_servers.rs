@@ -111,14 +111,16 @@ impl RaftReplica {
         let (heard, identity) = (self.naming.heard.lock(), self.group_identity());
         let all = || heard.known.values().chain(heard.forgotten.values());
         let is_unknown = self.is_blank() || all().all(|known| known.identity.differs_from(identity));
-        all().max_by_key(|known| known.identity.generation).copied().filter(|_| is_unknown)
+        let latest = all().max_by_key(|known| known.identity.generation).filter(|_| is_unknown)?;
+        Some(KnownGroup { name_is_unused: all().all(|known| known.name_is_unused), ..*latest })
     }
 
-    /// Whether a name server is about to give this group the name of an unrelated one.
+    /// Whether a name server is about to give this group the name of an unrelated one, whose consumers may still run.
     pub(in crate::raft) fn is_offered_name(&self) -> bool {
         let (heard, identity) = (self.naming.heard.lock(), self.group_identity());
         heard.known.iter().chain(&heard.forgotten).any(|(name_server, known)| {
             known.is_unrelated_to(identity)
+                && !known.name_is_unused
                 && (known.is_forgotten || known.yields_to(identity))
                 && !heard.silent_since.contains_key(name_server)
         })

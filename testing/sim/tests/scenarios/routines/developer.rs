@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use disk::Disk;
-use protocol::RequestCode;
+use protocol::{RemotingCommand, RequestCode};
 use tokio::time::Instant;
 
 use crate::stage::*;
@@ -11,6 +11,8 @@ use crate::stage::*;
 everywhere!(
     deletes_the_store,
     changes_the_path_of_the_store,
+    changes_the_path_of_the_store_and_back,
+    changes_the_path_before_the_first_message,
     creates_a_container_again_with_its_volume,
     creates_a_container_again_without_a_volume,
     creates_a_container_again_without_a_volume_or_a_name,
@@ -64,6 +66,46 @@ async fn changes_the_path_of_the_store(cell: Cell) {
     site.machines_mut(FIRST).iter_mut().for_each(|machine| machine.configure("storePathRootDir", "/data"));
     start_empty(&mut site).await;
     expect_new_messages(&site).await;
+}
+
+/// Stops the brokers, and starts them with another path. They get no message.
+async fn try_path(site: &mut Site, path: &str) {
+    site.stop_name(FIRST).await;
+    for machine in site.machines_mut(FIRST) {
+        machine.configure("storePathRootDir", path);
+        machine.start();
+    }
+    pass(20).await;
+}
+
+async fn changes_the_path_of_the_store_and_back(cell: Cell) {
+    let mut site = in_use(cell).await;
+    try_path(&mut site, "/data").await;
+    try_path(&mut site, &FIRST.root()).await;
+    assert!(site.takes_messages(FIRST).await);
+    expect_new_messages(&site).await;
+}
+
+async fn changes_the_path_before_the_first_message(cell: Cell) {
+    let mut site = cell.start().await;
+    site.wipe().await;
+    try_path(&mut site, "/first").await;
+    try_path(&mut site, "/data").await;
+    site.create_topic(ORDERS, 1).await;
+    pass(ROUTES).await;
+    site.send("one two three").await;
+    expect_no_epoch(&site).await;
+}
+
+/// Checks that a job continues at its own offset, and that the leader reports no epoch. The one queue has three messages.
+async fn expect_no_epoch(site: &Site) {
+    if site.cell.protocol != Protocol::Pop {
+        for _ in 0..2 {
+            assert_eq!(site.read_from(2).await, (vec!["three".to_owned()], 3));
+        }
+    }
+    let runtime = site.ask(RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)).await.body;
+    assert!(!String::from_utf8_lossy(&runtime).contains("commitLogRestoredOffset"));
 }
 
 async fn creates_a_container_again_with_its_volume(cell: Cell) {

@@ -207,6 +207,17 @@ impl Site {
         std::mem::replace(self.machines_mut(name), machines)
     }
 
+    /// Stops the first broker name, and gives its machines and the name server empty disks.
+    pub async fn wipe(&mut self) {
+        self.stop_name(FIRST).await;
+        self.machines_mut(FIRST).iter_mut().for_each(Machine::replace_disk);
+        let name_server = self.cluster.machine_mut(NAME_SERVER);
+        name_server.stop();
+        until("the name server has stopped", async || !name_server.is_running()).await;
+        name_server.replace_disk();
+        name_server.start();
+    }
+
     /// Interrupts the first broker name, and waits until it takes messages again.
     pub async fn outage(&mut self, outage: Outage) {
         let (machines, leader) = (self.machines(FIRST), self.leader(FIRST).expect("a leader"));

@@ -1,0 +1,93 @@
+//! The stores and Raft groups that have had messages under a broker name.
+//!
+//! Always true: a holder without messages leaves no trace here. So it is no predecessor, and supersedes no other store.
+
+use serde::{Deserialize, Serialize};
+
+/// How many superseded stores are remembered for a broker name.
+const SUPERSEDED_MAX: usize = 64;
+
+/// The holders with messages. Each is known by the id of its store or of its group; 0 if it has named none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct History {
+    /// `None` while the name has never had a message.
+    last: Option<Last>,
+    /// The earlier ones, the oldest first.
+    superseded: Vec<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Last {
+    id: u64,
+    address: String,
+    /// Whether an operator has given its messages up. Its consumers may still run.
+    is_given_up: bool,
+}
+
+impl History {
+    /// Records that the holder of the name has messages. Returns whether that is news.
+    pub(super) fn note(&mut self, id: u64, address: &str) -> bool {
+        let last = Last { id, address: address.to_owned(), is_given_up: false };
+        if self.last.as_ref() == Some(&last) {
+            return false;
+        }
+        self.superseded.extend(self.last.replace(last).map(|before| before.id));
+        self.superseded.retain(|earlier| *earlier != id);
+        if self.superseded.len() > SUPERSEDED_MAX {
+            self.superseded.remove(0);
+        }
+        true
+    }
+
+    /// Whether the name has never had a message.
+    pub(super) fn is_empty(&self) -> bool {
+        self.last.is_none()
+    }
+
+    /// The holder whose consumers would carry their offsets into this store.
+    pub(super) fn predecessor_of(&self, store: u64) -> Option<u64> {
+        self.last.as_ref().map(|last| last.id).filter(|id| *id != store)
+    }
+
+    /// Whether another holder has had messages since this store.
+    pub(super) fn has_superseded(&self, store: u64) -> bool {
+        self.superseded.contains(&store)
+    }
+
+    /// The address of that holder, unless its messages were given up. The return of the store would hide them.
+    pub(super) fn successor_of(&self, store: u64) -> Option<&str> {
+        let last = self.last.as_ref().filter(|last| !last.is_given_up && self.has_superseded(store))?;
+        Some(&last.address)
+    }
+
+    /// Gives up the messages of the last holder. Returns whether that is news.
+    pub(super) fn give_up(&mut self) -> bool {
+        self.last.as_mut().is_some_and(|last| !std::mem::replace(&mut last.is_given_up, true))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_is_superseded_until_it_has_the_name_again() {
+        let mut history = History::default();
+        assert!(history.note(1, "a") && !history.note(1, "a") && history.note(1, "moved"));
+        assert_eq!((history.predecessor_of(1), history.successor_of(1)), (None, None));
+        history.note(2, "b");
+        assert_eq!([1, 2, 3].map(|store| history.successor_of(store)), [Some("b"), None, None]);
+        assert!(history.give_up() && !history.give_up());
+        assert_eq!((history.predecessor_of(1), history.successor_of(1)), (Some(2), None));
+        history.note(1, "a");
+        assert_eq!([1, 2].map(|store| history.successor_of(store)), [None, Some("a")]);
+    }
+
+    #[test]
+    fn only_the_latest_stores_are_remembered() {
+        let mut history = History::default();
+        (1..=1_000).for_each(|store| _ = history.note(store, "a"));
+        assert_eq!(history.superseded, Vec::from_iter(936..1_000));
+    }
+}
