@@ -14,7 +14,7 @@ use store_dir::{IdOrigin, StoreId};
 
 use crate::consumer_offset::OffsetTable;
 use crate::log::{BrokerLog, LogError, change};
-use crate::state::TableId;
+use crate::state::{Change, TableId};
 use crate::topic::RegistrationBarrier;
 
 /// The name servers that run respond to a master within this time after its start, also if they first probe another one.
@@ -123,7 +123,9 @@ impl NameClaim {
             server,
             "another store has had this broker name, and its messages are not in this one; its consumers will be moved back"
         );
-        if let Err(error) = begin_epoch(position, log, &self.runtime).await {
+        if let Err(error) =
+            begin_epoch(OffsetTable::begin_foreign_epoch(&self.store, position), log, &self.runtime).await
+        {
             // A broker serves on a full disk too, so that an operator can make room on it.
             tracing::warn!(%error, "failed to save the loss epoch; consumers may skip messages after a crash");
         }
@@ -166,8 +168,8 @@ impl NameClaim {
     }
 }
 
-async fn begin_epoch(position: u64, log: &Arc<dyn BrokerLog>, runtime: &Runtime) -> Result<(), LogError> {
-    change(&**log, &[OffsetTable::begin_foreign_epoch(position)]).await?;
+async fn begin_epoch(epoch: Change, log: &Arc<dyn BrokerLog>, runtime: &Runtime) -> Result<(), LogError> {
+    change(&**log, &[epoch]).await?;
     let log = Arc::clone(log);
     runtime.blocking(move || log.write_tables(&[TableId::ConsumerOffsets])).await
 }

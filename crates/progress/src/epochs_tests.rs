@@ -4,6 +4,10 @@ use proptest::prelude::*;
 
 use super::*;
 
+fn from(log_start: u64) -> Horizon {
+    Horizon { log_start, now_ms: 0 }
+}
+
 fn verified(consumer: &str) -> LossChange {
     LossChange::Verified { consumer: consumer.to_owned(), topic: "T".to_owned(), queue: 0 }
 }
@@ -15,10 +19,31 @@ fn a_consumer_is_judged_by_the_first_loss_that_it_has_missed() {
         state.apply(LossChange::Restore { position: number * 100, is_foreign: false });
         state.apply(verified(&format!("c{number}")));
     }
-    let missed = |consumer, log_start| state.first_missed(Some(consumer), "T", 0, log_start);
+    let missed = |consumer, log_start| state.first_missed(Some(consumer), "T", 0, from(log_start));
     let all = ["new", "c1", "c2", "c3", "c4", "c5"].map(|consumer| missed(consumer, 0));
     assert_eq!(all, [Some(100), Some(100), Some(300), Some(400), Some(500), None]);
     assert_eq!(missed("new", 350), Some(400));
+}
+
+#[test]
+fn each_epoch_ends_a_day_after_its_date() {
+    let mut state = Epochs::default();
+    state.date(0);
+    assert!(state.is_empty() && !state.lacks_date());
+    for (position, began_ms) in [(100, 0), (200, 5)] {
+        state.apply(LossChange::Restore { position, is_foreign: position == 100 });
+        assert!(state.lacks_date() && state.ends_ms() == i64::MAX);
+        state.date(began_ms);
+    }
+    let at = |now_ms| {
+        let horizon = Horizon { log_start: 0, now_ms };
+        (state.first_missed(None, "T", 0, horizon), state.has_foreign_offsets(horizon))
+    };
+    assert_eq!(
+        [-1, 0, 5].map(|ms| at(LASTS_MS + ms)),
+        [(Some(100), true), (Some(200), false), (None, false)]
+    );
+    assert_eq!(serde_json::from_slice::<Epochs>(&serde_json::to_vec(&state).unwrap()).unwrap(), state);
 }
 
 #[test]
@@ -26,7 +51,7 @@ fn a_power_cut_becomes_a_loss_epoch_when_queues_stop_leaving_offset_gaps() {
     let mut state = Epochs::default();
     state.apply(LossChange::PowerCut { position: 70 });
     state.apply(LossChange::GapsEnded);
-    assert_eq!((state.power_cut_at, state.first_missed(Some("G"), "T", 0, 0)), (0, Some(70)));
+    assert_eq!((state.power_cut_at, state.first_missed(Some("G"), "T", 0, from(0))), (0, Some(70)));
 }
 
 #[test]
@@ -43,7 +68,7 @@ fn a_restore_forgets_a_power_cut_beyond_its_log() {
 fn a_state_without_earlier_losses_is_read() {
     let text = r#"{"power_cut_at":0,"restored_at":9,"verified":{"G":{"T":[0]}},"verified_count":1}"#;
     let state: Epochs = serde_json::from_str(text).unwrap();
-    assert_eq!(["G", "H"].map(|name| state.first_missed(Some(name), "T", 0, 0)), [None, Some(9)]);
+    assert_eq!(["G", "H"].map(|name| state.first_missed(Some(name), "T", 0, from(0))), [None, Some(9)]);
     assert_eq!(serde_json::from_slice::<Epochs>(&serde_json::to_vec(&state).unwrap()).unwrap(), state);
 }
 
@@ -113,7 +138,7 @@ impl Broker {
             _ => ("B", Membership::Broadcasting(Some(number.to_string()))),
         };
         let named = NamedOffset { offset, is_commit, group, membership, stored: self.stored[number] };
-        match self.epochs.first_missed(named.owner().as_deref(), "T", 0, 1) {
+        match self.epochs.first_missed(named.owner().as_deref(), "T", 0, from(1)) {
             Some(position) => named.judge(seen, || i64::try_from(position - 1)).unwrap(),
             None => Provenance::Trusted,
         }

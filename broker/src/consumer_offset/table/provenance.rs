@@ -182,6 +182,10 @@ impl OffsetTable {
         membership: impl FnOnce() -> Membership,
         offset: i64,
     ) -> Result<bool, StoreError> {
+        if self.lost_at(store).is_some() && self.restored_at(store).is_none() {
+            // In a queue without messages, Java's lite pull consumer commits its offset of the lost log also after the epoch.
+            return Ok(offset <= signed(store.max_offset(consumer.topic, consumer.queue)));
+        }
         Ok(!matches!(self.judge(store, consumer, membership, offset, true)?, Provenance::Lost(_)))
     }
 
@@ -201,14 +205,14 @@ impl OffsetTable {
         };
         let stored = self.get(group, topic, queue);
         let named = NamedOffset { offset, is_commit, group, membership: membership(), stored };
-        let missed = self.losses.first_missed(named.owner().as_deref(), topic, queue, store.commit_log_min());
+        let missed = self.losses.first_missed(named.owner().as_deref(), topic, queue, store);
         let Some(position) = missed else { return Ok(Provenance::Trusted) };
         let seen = {
             let readers = self.readers(restored_at);
             let seen = readers.seen(consumer, &named);
             if is_commit && readers.is_old_commit(consumer, offset, seen) { Seen::Nothing } else { seen }
         };
-        let is_foreign = self.losses.has_foreign_offsets(store.commit_log_min());
+        let is_foreign = self.losses.has_foreign_offsets(store);
         // A group that has neither committed nor asked for an offset in this log has read none of it.
         let is_stranger =
             matches!(seen, Seen::Nothing) && !matches!(named.membership, Membership::Broadcasting(_));

@@ -179,6 +179,11 @@ impl MessageStore {
         if next < self.state.applied() { time_of(&self.state.segments, next) } else { None }
     }
 
+    /// The time of the clock that gives messages their store times, in milliseconds since 1970.
+    pub fn unix_ms(&self) -> i64 {
+        self.state.hooks.runtime.unix_ms()
+    }
+
     /// The store time of the last visible message; 0 if it is not known.
     pub fn last_store_time(&self) -> i64 {
         self.state.group_commit.end().timestamp

@@ -1,6 +1,7 @@
 //! A developer, with a name server that keeps running.
 
 use std::path::Path;
+use std::time::Duration;
 
 use disk::Disk;
 use protocol::{RemotingCommand, RequestCode};
@@ -10,6 +11,8 @@ use crate::stage::*;
 
 everywhere!(
     deletes_the_store,
+    works_on_the_new_store_a_day_later,
+    deletes_the_store_beside_a_consumer_that_is_away_for_hours,
     changes_the_path_of_the_store,
     changes_the_path_of_the_store_and_back,
     changes_the_path_before_the_first_message,
@@ -50,14 +53,51 @@ async fn expect_new_messages(site: &Site) {
     site.expect(BILLING, "one two").await;
 }
 
-async fn deletes_the_store(cell: Cell) {
-    let mut site = in_use(cell).await;
+async fn delete_stores(site: &mut Site) {
     site.stop_name(FIRST).await;
     for machine in site.machines(FIRST) {
         machine.disk().remove_dir_all(Path::new(&FIRST.root())).expect("there was a store");
     }
-    start_empty(&mut site).await;
+    start_empty(site).await;
+}
+
+async fn deletes_the_store(cell: Cell) {
+    let mut site = in_use(cell).await;
+    delete_stores(&mut site).await;
     expect_new_messages(&site).await;
+}
+
+/// A site with new stores, whose one queue has three messages.
+async fn after_a_loss(cell: Cell) -> Site {
+    let mut site = cell.start().await;
+    delete_stores(&mut site).await;
+    site.create_topic(ORDERS, 1).await;
+    pass(ROUTES).await;
+    site.send("one two three").await;
+    site
+}
+
+async fn works_on_the_new_store_a_day_later(cell: Cell) {
+    let mut site = after_a_loss(cell).await;
+    for _ in 0..2 {
+        site.outage(Outage::RollingRestart).await;
+        site.skip(Duration::from_hours(12));
+        // Replicas follow a jump of their clocks when they have compared them.
+        pass(30).await;
+    }
+    expect_no_epoch(&site).await;
+}
+
+async fn deletes_the_store_beside_a_consumer_that_is_away_for_hours(cell: Cell) {
+    let mut site = after_a_loss(cell).await;
+    site.skip(Duration::from_hours(23));
+    site.outage(Outage::KillAll).await;
+    if cell.protocol == Protocol::Pull {
+        assert_eq!(site.read_from(2).await, (Vec::new(), 0), "an offset of the lost log is moved back");
+    } else {
+        site.consume(Consumer::ALL).await;
+        site.expect(BILLING, "one two three").await;
+    }
 }
 
 async fn changes_the_path_of_the_store(cell: Cell) {
