@@ -160,6 +160,7 @@ impl Broker {
             dispatch.start(&tasks);
             host_names::start(&tasks, &parts);
             announcement::start(&tasks, &parts, &forwarder);
+            tasks.until_stopped("leader link", Arc::clone(&forwarder).keep_linked(Arc::clone(&parts.health)));
             tasks.until_stopped("readiness", readiness::watch(Arc::clone(&parts), Arc::clone(&forwarder)));
             tasks.until_stopped("liveness", liveness::serve_checks(Arc::clone(&parts)));
             let claim = |id| {

@@ -16,6 +16,8 @@ use tokio::time::{Instant, timeout};
 const CHECK_COUNTS_FOR: Duration = Duration::from_secs(35);
 /// How long a liveness check waits for the probe.
 const ALIVE_WITHIN: Duration = Duration::from_secs(4);
+/// How long a readiness check waits for a follower that is just connecting to a new leader.
+const LINKED_WITHIN: Duration = Duration::from_millis(500);
 /// How long a cut-off replica keeps a connection that gets nothing but "no leader". The replica cannot tell whether another one
 /// would serve it, and some clients need half a minute to recover from a disconnection.
 pub(crate) const UNSERVED_MAX: Duration = Duration::from_secs(10);
@@ -39,6 +41,7 @@ pub(crate) struct Health {
     state: Mutex<State>,
     probe_wanted: Notify,
     probe_passed: Notify,
+    linked: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +49,8 @@ struct State {
     readiness: Readiness,
     is_closing: bool,
     has_probe: bool,
+    /// Whether this is a replica that cannot forward requests to a leader.
+    lacks_link: bool,
     /// When each drain time was last asked for. These are whole seconds, up to 30.
     drains: BTreeMap<Duration, Instant>,
 }
@@ -53,6 +58,21 @@ struct State {
 impl Health {
     pub(crate) fn set(&self, readiness: Readiness) {
         self.state.lock().readiness = readiness;
+    }
+
+    /// Records whether this replica has the connection to its leader, or needs none.
+    pub(crate) fn set_linked(&self, is_linked: bool) {
+        self.state.lock().lacks_link = !is_linked;
+        if is_linked {
+            self.linked.notify_waiters();
+        }
+    }
+
+    /// Whether this broker has the connection to its leader, or needs none. Waits a moment for it.
+    pub(crate) async fn is_linked(&self) -> bool {
+        let linked = self.linked.notified();
+        let lacks_link = self.state.lock().lacks_link;
+        !lacks_link || timeout(LINKED_WITHIN, linked).await.is_ok()
     }
 
     /// Fails readiness checks from now on. Returns the time at which every balancer will have noticed.

@@ -149,8 +149,9 @@ fn socket_configs(config: &Config) -> Vec<(ServerConfig, bool)> {
     let wanted = config.netty.server_connections_max * ports.len();
     let all = daemon::connections_within(daemon::raise_open_files(), wanted, DESCRIPTORS_KEPT);
     let connections_max = all.div_ceil(ports.len());
-    let socket = |address| ServerConfig {
+    let socket = |address, is_outside: bool| ServerConfig {
         connections_max,
+        has_member_places: !is_outside,
         limits: ConnectionLimits {
             idle_max: config.netty.server_channel_max_idle_time_seconds.duration(),
             unfinished_bytes_max: UNFINISHED_BYTES_MAX,
@@ -159,7 +160,7 @@ fn socket_configs(config: &Config) -> Vec<(ServerConfig, bool)> {
         trusted_proxies: config.netty.trusted_proxies.clone(),
         ..ServerConfig::new(address)
     };
-    ports.into_iter().map(|(address, is_outside)| (socket(address), is_outside)).collect()
+    ports.into_iter().map(|(address, is_outside)| (socket(address, is_outside), is_outside)).collect()
 }
 
 /// Sends notices one by one: a broker that cannot be reached holds up the others for a second at most.

@@ -78,6 +78,14 @@ impl Handler for Requests {
         }
     }
 
+    fn is_of_member(&self, first: &RemotingCommand) -> bool {
+        use RequestCode::{BrokerHeartbeat, QueryDataVersion, RegisterBroker, UnregisterBroker};
+        matches!(
+            first.request_code(),
+            Some(RegisterBroker | UnregisterBroker | QueryDataVersion | BrokerHeartbeat)
+        )
+    }
+
     fn http(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let reason = "a gRPC client has connected to a name server; give it a broker's grpcServerPort";
         self.refused(begun.peer(), &reason);

@@ -67,7 +67,7 @@ fn status(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
     Ok(response.with_ext(GROUP_VIEW, &serde_json::to_string(&replica.view()).expect("it has no maps")))
 }
 
-/// Checks that this replica votes, has caught up and knows the consumers, so that another one may be restarted.
+/// Checks that this replica votes, has caught up, can forward to its leader and knows the consumers, so that another one may be restarted.
 pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> {
     if parts.health.is_closing() {
         return Err(BrokerError::NotReady { what: "is shutting down" });
@@ -79,6 +79,10 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
     }
     if has_lost_leader(parts) {
         return Err(BrokerError::NotReady { what: "does not hear from its leader" });
+    }
+    if !parts.health.is_linked().await {
+        let what = "cannot connect to its leader's client port: check the leader's connectionsMax, its brokerIP1 and the firewall";
+        return Err(BrokerError::NotReady { what });
     }
     parts.clients.until_copied().await
 }

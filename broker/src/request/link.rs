@@ -30,6 +30,11 @@ pub(super) fn leader_checks_signatures(connection: &Connection) -> bool {
     connection.attached::<Shown>().is_some_and(|shown| shown.leader_checks_signatures)
 }
 
+/// A request that needs no user, changes nothing, and gets its response from a network thread.
+pub(super) fn offer() -> RemotingCommand {
+    RemotingCommand::request(RequestCode::Ready).with_ext(PASSES_SIGNATURES, "true")
+}
+
 /// Whether a follower offers to pass its clients' signatures on.
 pub(super) fn is_offer(command: &RemotingCommand) -> bool {
     command.code == RequestCode::Ready.number()
@@ -62,9 +67,8 @@ pub(super) async fn show(
     let Some(credentials) = credentials.filter(|_| connection.attached::<Shown>().is_none()) else {
         return Ok(());
     };
-    let offer = RemotingCommand::request(RequestCode::Ready).with_ext(PASSES_SIGNATURES, "true");
     let leader_checks_signatures = passes_signatures
-        && connection.call(offer, ANSWER_WITHIN).await?.ext_fields.contains(PASSES_SIGNATURES);
+        && connection.call(offer(), ANSWER_WITHIN).await?.ext_fields.contains(PASSES_SIGNATURES);
     if leader_checks_signatures || !passes_signatures {
         prove(connection, credentials).await?;
     }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use daemon::health_check;
 use diagnostics::Refused;
 use net::{Audience, Begun, Network, OtherMachine};
-use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
 use raft_rules::diagnose;
 use remoting::{Connection, ConnectionLimits, Handler, RemotingError, Server, ServerConfig};
 
@@ -105,6 +105,13 @@ impl Router {
 impl Handler for Router {
     fn takes_http(&self, first: &[u8]) -> bool {
         net::is_http1(first) || net::is_http2(first)
+    }
+
+    fn is_of_member(&self, first: &RemotingCommand) -> bool {
+        let marks = [own_fields::FORWARDED_BY, own_fields::OWN_CLIENTS, own_fields::PROVES_ITSELF];
+        // A slave of RocketMQ marks nothing, and begins with this request.
+        let is_of_slave = first.request_code() == Some(RequestCode::GetAllConsumerOffset);
+        link::is_handshake(first) || is_of_slave || marks.iter().any(|mark| first.ext_fields.contains(mark))
     }
 
     fn http(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
@@ -239,6 +246,7 @@ fn bind(
         limits.queued_bytes_max.max(QUEUED_MESSAGES * config.store.max_message_size.0 as usize);
     let server = ServerConfig {
         connections_max,
+        has_member_places: true,
         limits: ConnectionLimits { idle_max: keys.idle_max.duration(), queued_bytes_max, ..limits },
         drain_max: keys.shutdown_wait.duration(),
         trusted_proxies: keys.trusted_proxies.clone(),

@@ -21,6 +21,7 @@ mod given_up;
 mod guard;
 mod held_up_leader;
 mod latency;
+mod leader_link;
 mod link;
 mod listeners;
 mod numbers;

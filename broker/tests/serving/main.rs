@@ -6,6 +6,7 @@ mod alerts;
 mod auth;
 mod bad_input;
 mod bulk_reads;
+mod connection_limits;
 mod consumers;
 mod continuing;
 mod dedup_window;

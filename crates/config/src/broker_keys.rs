@@ -183,7 +183,7 @@ daemon::settings! {
         send_limits: SendLimits = SendLimits::default(), "sendLimits", live;
         /// Time after which an idle client connection is closed, in seconds.
         idle_max: Seconds = Seconds(120), "serverChannelMaxIdleTimeSeconds" in 1..=86_400;
-        /// Maximum number of client connections.
+        /// Maximum number of client connections. Replicas and slaves can connect beyond it.
         connections_max: usize = 20_000, "connectionsMax" in 1..=1_000_000;
         /// Maximum time that a graceful shutdown waits for in-flight requests, in seconds.
         shutdown_wait: Seconds = Seconds(30), "shutdownWaitTimeSeconds" in 0..=3_600;

@@ -1,8 +1,8 @@
 //! Accepts connections up to a limit.
 //!
-//! Always true: beyond the limit a connection is closed as soon as it is accepted, so that the peer notices at once instead
-//! of waiting in the backlog. An error of `accept`, such as too many open files, ends nothing. All ports of a process together
-//! leave it descriptors for its files.
+//! Always true: beyond the limit and the spare places a connection is closed as soon as it is accepted, so that the peer notices at
+//! once instead of waiting in the backlog. An error of `accept`, such as too many open files, ends nothing. All ports of a process
+//! together leave it descriptors for its files.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,10 +28,16 @@ const RESERVE_PART: u64 = 8;
 #[derive(Debug)]
 pub struct Acceptor {
     listener: Listener,
-    places: Arc<Semaphore>,
-    connections_max: usize,
-    /// Connections refused since the last free place.
+    places: Places,
+    spare: Places,
+    /// Connections since the last one that found an ordinary place.
     refused: u64,
+}
+
+#[derive(Debug)]
+struct Places {
+    free: Arc<Semaphore>,
+    count: usize,
 }
 
 /// A connection and its place.
@@ -45,13 +51,27 @@ pub struct Accepted {
 
 /// One of the connections that an acceptor allows.
 #[derive(Debug)]
-pub struct Place(#[expect(dead_code, reason = "held for its Drop")] OwnedSemaphorePermit);
+pub struct Place {
+    _permit: OwnedSemaphorePermit,
+    shortage: Option<&'static str>,
+}
+
+impl Place {
+    /// Why the connection has no ordinary place, if this is a spare one.
+    pub fn shortage(&self) -> Option<&'static str> {
+        self.shortage
+    }
+}
 
 impl Acceptor {
     /// Accepts at most `connections_max` at a time.
     pub fn new(listener: Listener, connections_max: usize) -> Self {
-        let connections_max = connections_max.min(Semaphore::MAX_PERMITS);
-        Self { listener, places: Arc::new(Semaphore::new(connections_max)), connections_max, refused: 0 }
+        Self { listener, places: Places::new(connections_max), spare: Places::new(0), refused: 0 }
+    }
+
+    /// Accepts so many connections beyond the limit. The caller decides which of them may stay.
+    pub fn with_spare_places(self, count: usize) -> Self {
+        Self { spare: Places::new(count), ..self }
     }
 
     /// Where it listens.
@@ -75,26 +95,44 @@ impl Acceptor {
                     continue;
                 }
             };
-            let reason = if self.takes_reserve(&stream) {
-                "the process is near its limit of open files (ulimit -n)"
-            } else if let Ok(place) = self.places.clone().try_acquire_owned() {
-                self.refused = 0;
-                return Accepted { stream, place: Place(place) };
-            } else {
-                "the port has reached its limit of connections (connectionsMax)"
+            let reason = match self.places.take(&stream) {
+                Ok(permit) => {
+                    self.refused = 0;
+                    return Accepted { stream, place: Place { _permit: permit, shortage: None } };
+                }
+                Err(reason) => reason,
             };
-            refused(stream.peer(), reason);
             self.refused += 1;
             if self.refused.is_power_of_two() {
-                let (peer, limit) = (stream.peer(), self.connections_max);
+                let (peer, limit) = (stream.peer(), self.places.count);
                 tracing::warn!(%peer, limit, refused = self.refused, reason, "connection limit reached; refusing connections");
             }
+            if let Ok(permit) = self.spare.take(&stream) {
+                return Accepted { stream, place: Place { _permit: permit, shortage: Some(reason) } };
+            }
+            refused(stream.peer(), reason);
         }
+    }
+}
+
+impl Places {
+    fn new(count: usize) -> Self {
+        let count = count.min(Semaphore::MAX_PERMITS);
+        Self { free: Arc::new(Semaphore::new(count)), count }
+    }
+
+    /// The error says why there is none for this connection.
+    fn take(&self, stream: &Stream) -> Result<OwnedSemaphorePermit, &'static str> {
+        if self.takes_reserve(stream) {
+            return Err("the process is near its limit of open files (ulimit -n)");
+        }
+        let free = Arc::clone(&self.free);
+        free.try_acquire_owned().or(Err("the port has reached its limit of connections (connectionsMax)"))
     }
 
     fn takes_reserve(&self, stream: &Stream) -> bool {
         let Some(socket) = stream.socket() else { return false };
-        let connections = self.connections_max - self.places.available_permits();
+        let connections = self.count - self.free.available_permits();
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         is_reserved(socket.as_raw_fd().unsigned_abs().into(), limit, connections as u64)
     }

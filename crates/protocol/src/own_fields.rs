@@ -2,7 +2,8 @@
 
 /// In a request: the broker that forwards it to its leader.
 pub const FORWARDED_BY: &str = "forwardedBy";
-/// In a slave's request: the slave proves its password on the replication port, so its host needs no trust.
+/// In a slave's request: the slave proves its password on the replication port, so its host needs no trust. The master also
+/// accepts its connection beyond the limit.
 pub const PROVES_ITSELF: &str = "provesItself";
 /// In a forwarded request: the address of the client that sent it.
 pub const BORN_HOST: &str = "bornHost";

@@ -23,6 +23,13 @@ pub trait Handler: Send + Sync + 'static {
     /// command. Commands left in `requests` are dropped.
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>);
 
+    /// Whether this first request of a connection is that of another server of the cluster. Only a port with
+    /// [`ServerConfig::has_member_places`](crate::ServerConfig::has_member_places) asks, and only at its limit of connections.
+    fn is_of_member(&self, first: &RemotingCommand) -> bool {
+        let _ = first;
+        false
+    }
+
     /// Whether [`Self::http`] gets a client that sends these bytes in place of a frame.
     fn takes_http(&self, first: &[u8]) -> bool {
         net::is_http2(first)

@@ -14,6 +14,7 @@ pub mod event_loop_tick;
 mod handler;
 mod inbound;
 mod limits;
+mod member_check;
 mod memory;
 mod outbound;
 mod server;

@@ -3,7 +3,7 @@
 //! One task accepts and owns the connections' tasks. `stop` ends them in order: no new connection, nothing more is read,
 //! the requests that were read are answered, then the connections close.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,6 +19,7 @@ use crate::driver;
 use crate::error::RemotingError;
 use crate::handler::Handler;
 use crate::limits::ConnectionLimits;
+use crate::member_check::{MEMBER_PLACES, MemberCheck, SILENT_MAX};
 use crate::memory::SharedMemory;
 
 /// How a server listens.
@@ -28,6 +29,8 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// Connections beyond this are refused.
     pub connections_max: usize,
+    /// Whether the other servers of the cluster have places beyond that limit, so that clients cannot lock them out.
+    pub has_member_places: bool,
     /// The peers whose PROXY header names the client.
     pub trusted_proxies: TrustedProxies,
     /// The protocol that clients of TLS may ask for, such as `h2`. Those that ask for another one are refused, unless this is
@@ -45,6 +48,7 @@ impl ServerConfig {
         Self {
             listen,
             connections_max: 10_000,
+            has_member_places: false,
             trusted_proxies: TrustedProxies::default(),
             tls_protocol: None,
             limits: ConnectionLimits::default(),
@@ -76,7 +80,8 @@ impl Server {
         if let Some(protocol) = config.tls_protocol {
             listener = listener.speaking(protocol);
         }
-        let acceptor = Acceptor::new(listener.behind_proxies(config.trusted_proxies), config.connections_max);
+        let acceptor = Acceptor::new(listener.behind_proxies(config.trusted_proxies), config.connections_max)
+            .with_spare_places(if config.has_member_places { MEMBER_PLACES } else { 0 });
         let local_addr = acceptor.local_addr().map_err(failed)?;
         let connections = Arc::new(AtomicUsize::new(0));
         let drain_max = config.drain_max;
@@ -89,6 +94,7 @@ impl Server {
             count: connections.clone(),
             tasks: JoinSet::new(),
             by_id: BTreeMap::new(),
+            silent: VecDeque::new(),
             leaving_ip: leaving_ip.subscribe(),
         };
         let accepting =
@@ -139,6 +145,8 @@ struct OpenConnections {
     tasks: JoinSet<u64>,
     /// In the order in which they came, so that a stop closes them in the same order each time.
     by_id: BTreeMap<u64, Arc<Connection>>,
+    /// The connections beyond the limit that had sent no request when the last one came, the oldest first.
+    silent: VecDeque<Arc<MemberCheck>>,
     leaving_ip: watch::Receiver<Option<IpAddr>>,
 }
 
@@ -166,12 +174,29 @@ impl OpenConnections {
         let id = connection.id();
         self.by_id.insert(id, connection.clone());
         let (handler, memory) = (self.handler.clone(), self.memory.clone());
+        let check = place.shortage().map(|shortage| self.check_member(&connection, shortage));
         self.tasks.spawn(of_process(async move {
-            driver::serve(reader, connection, handler, memory).await;
+            match check {
+                None => driver::serve(reader, connection, handler, memory).await,
+                // Without the box, the task of every connection would be larger.
+                Some(check) => Box::pin(check.serve(reader, memory)).await,
+            }
             drop(place);
             id
         }));
         self.note_count();
+    }
+
+    fn check_member(&mut self, connection: &Arc<Connection>, shortage: &'static str) -> Arc<MemberCheck> {
+        self.silent.retain(|check| check.is_silent());
+        if self.silent.len() >= SILENT_MAX
+            && let Some(oldest) = self.silent.pop_front()
+        {
+            oldest.refuse_if_silent();
+        }
+        let check = Arc::new(MemberCheck::new(self.handler.clone(), connection.clone(), shortage));
+        self.silent.push_back(Arc::clone(&check));
+        check
     }
 
     /// Removes an ended connection. A cancelled task does not return its id: then all closed connections are removed.
@@ -180,6 +205,8 @@ impl OpenConnections {
             Some(id) => drop(self.by_id.remove(&id)),
             None => self.by_id.retain(|_, connection| !connection.is_closed()),
         }
+        // A check keeps its connection, and with it the socket.
+        self.silent.retain(|check| check.is_silent());
         self.note_count();
     }
 

@@ -133,7 +133,8 @@ pub(super) async fn message_at(client: &RemotingClient, broker: &str, position: 
 
 /// The offsets of a master's log, if it reports them.
 pub(super) async fn log_range(client: &RemotingClient, master: &str) -> Option<Range<u64>> {
-    let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
+    let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)
+        .with_ext(own_fields::PROVES_ITSELF, "true");
     let response = client.call(master, request, ANSWER_WITHIN).await.ok()?;
     let statistics = KVTable::decode(&response.body).ok()?.table;
     let offset = |name: &str| statistics.get(name)?.parse::<u64>().ok();

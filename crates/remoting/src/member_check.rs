@@ -1,0 +1,99 @@
+//! A connection that has arrived beyond the limit of its port. It stays only if its first request is that of another server of the
+//! cluster. Its address cannot show that: an application may share a server's machine, and a replaced pod has a new address.
+//!
+//! Always true: the port's handler gets no request of a connection that is refused. A place grants no right, so the check needs no
+//! proof.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use net::ReadHalf;
+use protocol::RemotingCommand;
+
+use crate::connection::Connection;
+use crate::driver;
+use crate::handler::Handler;
+use crate::memory::SharedMemory;
+
+/// The places of a port beyond its limit. Another server needs about five.
+pub(crate) const MEMBER_PLACES: usize = 128;
+/// So many of these connections may be silent. One more closes the oldest, so that leaked connections cannot take all places.
+pub(crate) const SILENT_MAX: usize = 24;
+/// How long a connection may take for its TLS handshake and its first request.
+const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(2);
+
+/// Stands between one such connection and the port's handler.
+pub(crate) struct MemberCheck {
+    handler: Arc<dyn Handler>,
+    connection: Arc<Connection>,
+    /// Why the connection has no ordinary place.
+    shortage: &'static str,
+    is_member: OnceLock<bool>,
+}
+
+impl MemberCheck {
+    pub(crate) fn new(
+        handler: Arc<dyn Handler>,
+        connection: Arc<Connection>,
+        shortage: &'static str,
+    ) -> Self {
+        Self { handler, connection, shortage, is_member: OnceLock::new() }
+    }
+
+    /// Serves the connection until it ends.
+    pub(crate) async fn serve(self: Arc<Self>, reader: ReadHalf, memory: Arc<SharedMemory>) {
+        let mut served = pin!(driver::serve(reader, Arc::clone(&self.connection), self.clone(), memory));
+        if tokio::time::timeout(FIRST_REQUEST_WITHIN, &mut served).await.is_err() {
+            self.refuse_if_silent();
+            served.await;
+        }
+    }
+
+    /// Whether the connection is open, and has sent no request yet.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_member.get().is_none()
+    }
+
+    pub(crate) fn refuse_if_silent(&self) {
+        self.admits(|| false);
+    }
+
+    /// Only the first call decides.
+    fn admits(&self, is_member: impl FnOnce() -> bool) -> bool {
+        *self.is_member.get_or_init(|| {
+            let is_member = is_member();
+            if !is_member {
+                self.handler.refused(self.connection.peer(), &self.shortage);
+                self.connection.close();
+            }
+            is_member
+        })
+    }
+}
+
+impl Handler for MemberCheck {
+    fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
+        if self.admits(|| requests.first().is_some_and(|first| self.handler.is_of_member(first))) {
+            self.handler.handle(connection, requests);
+        }
+    }
+
+    fn takes_http(&self, first: &[u8]) -> bool {
+        self.handler.takes_http(first)
+    }
+
+    fn refused(&self, peer: SocketAddr, reason: &dyn Display) {
+        if self.admits(|| false) {
+            self.handler.refused(peer, reason);
+        }
+    }
+
+    fn closed(&self, connection: &Arc<Connection>) {
+        if self.admits(|| false) {
+            self.handler.closed(connection);
+        }
+    }
+}
