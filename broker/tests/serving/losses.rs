@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use disk::Disk;
 use protocol::body::MessageModel;
 use protocol::header::ResetOffsetRequestHeader;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
@@ -11,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::stores::{alone, begin_new_group};
 use crate::support::{
-    Client, Served, consumer, properties, pull_header, reset_header, start, start_in, until_asked,
+    Client, Served, consumer, properties, pull_header, reset_header, start, start_in, until, until_asked,
 };
 use crate::trio::{Trio, free_port};
 
@@ -69,6 +70,38 @@ async fn a_group_that_switches_to_sync_flush_after_a_power_cut_skips_nothing() {
     let client = trio.client(trio.leader().await);
     send(&client, 10, "new").await;
     assert_eq!(new_from(&client, "G", 8).await, 10);
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_serves_nothing_until_it_has_recorded_a_loss() {
+    let trio =
+        Trio::start(&[("mappedFileSizeCommitLog", "6291456"), ("cleanFileForciblyEnable", "false")]).await;
+    trio.hand_over_to(0).await;
+    let (client, large) = (trio.client(0), "x".repeat(3_050_000));
+    send(&client, 3, "old").await;
+    client.send("Other", 0, &"x".repeat(4_000_000), "").await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let disks = [0, 1, 2].map(|number| trio.disk(number));
+    disks
+        .iter()
+        .for_each(|disk| disk.set_capacity(Some(disk.space("/".as_ref()).expect("measured").used + 500_000)));
+    // These leave the last segment with space for a leader's first entry, and none for a change.
+    tokio::join!(client.send("Other", 0, &large, ""), client.send("Other", 0, &large, ""));
+    let logs = [0, 1, 2].map(|number| trio.running(number).broker.parts().raft_log().expect("a replica"));
+    until("no disk has room", || logs.iter().all(|log| !log.has_room())).await;
+    logs[1].accept_loss().expect("recorded");
+    logs[0].transfer_leader(1, Duration::from_secs(2)).await.expect("elected");
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(logs[1].status().borrow().ready && !trio.leads(1).await);
+    assert_ne!(trio.client(1).call(RemotingCommand::request(RequestCode::Ready)).await.code, 0);
+
+    disks.iter().for_each(|disk| disk.set_capacity(None));
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    let client = trio.client(trio.leader().await);
+    send(&client, 10, "new").await;
+    assert_eq!(new_from(&client, "G", 8).await, 10);
+    drop(logs);
     trio.stop().await;
 }
 

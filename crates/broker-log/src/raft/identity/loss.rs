@@ -27,9 +27,9 @@ impl RaftReplica {
             && identity.restored_in == identity.generation
     }
 
-    /// Makes the changes for a loss, if there was one. Returns whether they are in force.
-    pub(in crate::raft) async fn record_loss(&self) -> bool {
-        let Some(loss) = self.log.loss() else { return false };
+    /// Makes the changes for a loss, if there was one. Returns whether there was.
+    pub(in crate::raft) async fn record_loss(&self) -> Result<bool, LogError> {
+        let Some(loss) = self.log.loss() else { return Ok(false) };
         tracing::warn!(?loss, "the group may have lost messages that consumers have read");
         let changes = match loss {
             Loss::PowerCut if planted(Bug::PowerCutReusesOffsets) => Vec::new(),
@@ -38,16 +38,13 @@ impl RaftReplica {
             Loss::Restore => self.owner.reconcile(&self.store, Recovery::Copy),
         };
         for changes in entries(changes) {
-            if let Err(error) = self.change_in_term(&changes).await {
-                tracing::error!(%error, "the loss was not recorded; the next leader retries");
-                return false;
-            }
+            self.change_in_term(&changes).await?;
         }
-        true
+        Ok(true)
     }
 
     /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/adr/0071).
-    pub(in crate::raft) async fn begin_epoch_for_name(&self, term: u64) {
+    pub(in crate::raft) async fn begin_epoch_for_name(&self, term: u64) -> Result<(), LogError> {
         // Stores that return at the same addresses get those consumers before they get the name.
         let has_returned = self.log.loss().is_some()
             && self
@@ -56,11 +53,10 @@ impl RaftReplica {
         let due = (has_returned || self.is_offered_name()).then_some(term);
         if due.is_some() && self.naming.prepared.lock().epoch_begun != due {
             tracing::warn!("another group has had this broker name; its consumers will be moved back");
-            if self.change_in_term(&self.owner.reconcile(&self.store, Recovery::Succession)).await.is_err() {
-                return;
-            }
+            self.change_in_term(&self.owner.reconcile(&self.store, Recovery::Succession)).await?;
         }
         self.naming.prepared.lock().epoch_begun = due;
+        Ok(())
     }
 
     /// Makes changes, however long that takes. The log refuses them while the lease has expired, which can return in the same term.

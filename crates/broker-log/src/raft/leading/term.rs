@@ -1,7 +1,7 @@
 //! What a leader does in its term, step by step.
 //!
-//! Always true: a leader serves no request, and is in no route, before the log has its changes for a loss, the identity of the group,
-//! and the topics and consumer groups that every broker has.
+//! Always true: a leader serves no request, and is in no route, before the log has its changes for a loss and the identity of the
+//! group. Unless its disk is full, it also waits for the topics and consumer groups that every broker has.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -12,43 +12,66 @@ use futures_util::FutureExt;
 
 use crate::raft::replica::RaftReplica;
 use crate::state::Stamp;
-use crate::{BrokerLog, Leadership};
+use crate::{BrokerLog, Leadership, LogError};
 
-/// How often a leader looks whether its broker name is about to pass to its group, if no name server says something new.
+/// How often a leader looks whether its broker name is about to pass to its group, if no name server says something new. It is also
+/// the pause after a failed attempt to begin the term.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Leads until it is dropped, which ends the term. The first poll sets the leadership.
 pub(in crate::raft) async fn lead(replica: Arc<RaftReplica>, term: u64) -> Infallible {
     replica.owner.leadership_changes();
     replica.owner.begins_to_lead(&replica.store, replica.appends.first_unanswered(&replica.store));
-    let mut preparing = pin!(prepare(&replica, term));
+    let mut beginning = pin!(begin(&replica, term));
     // As a rule nothing is missing, and no request has to wait.
-    if preparing.as_mut().now_or_never().is_some() {
+    if beginning.as_mut().now_or_never().is_some() {
         replica.state.set(Leadership::Leads { term }, replica.runtime.now());
     } else {
         replica.state.set_held(Leadership::Leads { term }, replica.runtime.now());
-        preparing.await;
+        beginning.await;
         replica.state.release_in(term);
         replica.owner.topics_changed();
     }
     loop {
         let due = replica.runtime.grid().after(replica.runtime.now(), PERIOD);
         let _ = tokio::time::timeout_at(due.into(), replica.naming.until_offer_changes()).await;
-        replica.begin_epoch_for_name(term).await;
+        if let Err(error) = replica.begin_epoch_for_name(term).await {
+            tracing::warn!(%error, "failed to prepare the group for its broker name; will retry");
+        }
     }
 }
 
-async fn prepare(replica: &RaftReplica, term: u64) {
-    replica.begin_epoch_for_name(term).await;
-    let has_recorded_loss = replica.record_loss().await;
-    announce(replica, term).await;
-    if has_recorded_loss {
+/// Returns when the term has begun. Each attempt continues after the last step that succeeded.
+async fn begin(replica: &RaftReplica, term: u64) {
+    let mut has_recorded_loss = false;
+    while let Err(error) = try_to_begin(replica, term, &mut has_recorded_loss).await {
+        tracing::error!(
+            %error,
+            term,
+            "the log has refused the changes that begin this term; this leader serves no request until it has made them, and will retry"
+        );
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+async fn try_to_begin(
+    replica: &RaftReplica,
+    term: u64,
+    has_recorded_loss: &mut bool,
+) -> Result<(), LogError> {
+    replica.begin_epoch_for_name(term).await?;
+    if !*has_recorded_loss {
+        *has_recorded_loss = replica.record_loss().await?;
+    }
+    announce(replica, term).await?;
+    if *has_recorded_loss {
         replica.forget_loss().await;
     }
+    Ok(())
 }
 
 /// Announces the address and the identity, and creates what every broker has. A leader need not wait for its address alone.
-async fn announce(replica: &RaftReplica, term: u64) {
+async fn announce(replica: &RaftReplica, term: u64) -> Result<(), LogError> {
     let identity = replica.group_identity();
     let stamp = Stamp { at_ms: replica.runtime.unix_ms(), term: i64::try_from(term).unwrap_or(i64::MAX) };
     let mut changes = vec![replica.announcement_of(identity)];
@@ -56,9 +79,19 @@ async fn announce(replica: &RaftReplica, term: u64) {
     if replica.addresses.is_empty() {
         changes.extend(replica.owner.first_settings(replica.node_name()));
     }
-    if changes.len() == 1 && identity == replica.addresses.identity() {
+    let is_known = identity == replica.addresses.identity();
+    if is_known && changes.len() == 1 {
         replica.propose(&changes, Box::new(drop));
-    } else if let Err(error) = replica.change_in_term(&changes).await {
-        tracing::warn!(%error, "failed to apply a change at the start of the term");
+        return Ok(());
+    }
+    match replica.change_in_term(&changes).await {
+        // Consumers must be able to drain a group whose disks are full.
+        Err(LogError::DiskFull) if is_known && !replica.addresses.is_empty() => {
+            tracing::warn!(
+                "the disk is full, so the next leader creates the missing system topics and groups"
+            );
+            Ok(())
+        }
+        outcome => outcome,
     }
 }
