@@ -32,7 +32,7 @@ use crate::net::handshake::{CallError, Caller, Channel, Refusal, Welcome, announ
 use crate::net::kept_connections::KeptConnections;
 use crate::repair::running::OnlineRepair;
 use crate::start::{self, Parts, RecoveredLog, Started};
-use crate::status::{Outcast, Role, Status};
+use crate::status::{Outcast, Status};
 use crate::storage::members::Member;
 use crate::storage::stamper::Stamper;
 
@@ -40,8 +40,6 @@ use crate::storage::stamper::Stamper;
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first member of a new group may take until it leads.
 const FIRST_TERM_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one voter may take to accept leadership when this node stops.
-const HANDOVER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A replicated log. Dropping it ends it at once, as a crash would; see [`RaftLog::stop`].
 #[derive(Debug)]
@@ -299,12 +297,13 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Stops in order: accepts nothing new, finishes what is in flight, hands leadership over, flushes, notes a clean end.
+    /// Stops in order: accepts nothing new, finishes what is in flight, flushes, notes a clean end. The owner of a leader transfers the
+    /// leadership before it calls this.
     pub fn stop(&self, grace: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
         self.stop_with(grace, || {})
     }
 
-    /// The same. `make_room` runs after the hand-over, just before the log writes its last files.
+    /// The same. `make_room` runs just before the log writes its last files.
     pub fn stop_with<'a>(
         &'a self,
         grace: Duration,
@@ -316,7 +315,6 @@ impl RaftLog {
             while !self.batcher.is_drained() && Instant::now() < deadline {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            self.hand_over(deadline).await;
             let _ = tokio::time::timeout_at(deadline + grace, self.host.run(self.changes.clone().shutdown()))
                 .await;
             make_room();
@@ -325,24 +323,6 @@ impl RaftLog {
             self.host.stop();
             Ok(closed?)
         })
-    }
-
-    /// Offers leadership to the voters until one accepts or the deadline has passed; first to the one that holds most of the log.
-    async fn hand_over(&self, deadline: Instant) {
-        loop {
-            let status = self.status.borrow().clone();
-            if status.role != Role::Leader {
-                return;
-            }
-            let others = status.peers.iter().filter(|peer| peer.is_voter && peer.node != self.replica.node);
-            let Some(best) = others.max_by_key(|peer| peer.matched).map(|peer| peer.node) else { return };
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                tracing::warn!("shutting down without a leadership transfer");
-                return;
-            }
-            let _ = self.transfer_leader(best, left.min(HANDOVER_TIMEOUT)).await;
-        }
     }
 
     /// Greets a node to get its address and store.

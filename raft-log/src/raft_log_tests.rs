@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::Role;
 use crate::storage::flush::FlushMode;
 use crate::test_replica::{SEGMENT_BYTES, TestReplica, until};
 

@@ -144,7 +144,7 @@ const REPLICA: (&str, &str) = (
     "crates/broker-log/src/raft",
     "keys group_room retention_state answered in_flight appends leader_state room_search succession group_clock group_history \
      group_record naming change_lock log_start version_table replica_addresses state_file snapshot derived_state integrity role apply \
-     stamper replica saving size_limits questions read_fence noted loss leader_transfer group_view group_identity name_servers \
+     stamper replica saving size_limits questions read_fence noted loss leader_transfer step_down group_view group_identity name_servers \
      diagnosis obstacles membership configured_peers founding rejoining clock_comparison hand_over support term retention comparison \
      answers start_log classic_store migrations upgrade watcher tasks replica_log salvage new_group startup mod",
 );

@@ -433,16 +433,18 @@ async fn a_full_leader_that_stops_does_not_get_the_leadership_back() {
 
 #[tokio::test(start_paused = true)]
 async fn an_incomplete_leader_hands_over_to_a_complete_replica_although_its_disk_is_full() {
-    let mut was_elected = false;
     for (incomplete, full) in [(1, 2), (2, 1)] {
         let mut trio = with_followers(incomplete, full).await;
         let term = status(&trio, full).await.term;
+        // A stop would choose the complete replica at once. The election after a crash may not.
+        let log = trio.running(0).broker.parts().raft_log().expect("a replica");
+        log.set_stopping();
+        log.transfer_leader(incomplete as u64, CHECKS).await.expect("the incomplete replica is elected");
+        drop(log);
         trio.stop_one(0).await;
         sleep(CHECKS).await;
         assert!(trio.leads(full).await, "replica {full}");
-        let elections = status(&trio, full).await.term - term;
-        assert!(elections <= 2, "{elections} elections");
-        was_elected |= elections == 2;
+        assert_eq!(status(&trio, full).await.term, term + 2);
         assert_eq!(stored(&trio.client(incomplete)).await.len(), MESSAGES);
         trio.disk(incomplete).set_capacity(None);
         sleep(CHECKS).await;
@@ -450,7 +452,6 @@ async fn an_incomplete_leader_hands_over_to_a_complete_replica_although_its_disk
         assert_eq!(deleted(&trio), [0; 3]);
         trio.stop().await;
     }
-    assert!(was_elected, "the incomplete replica never had the leadership");
 }
 
 #[tokio::test(start_paused = true)]

@@ -74,6 +74,7 @@ mod static_topics;
 mod store_owner;
 mod stored_groups;
 mod stores;
+mod successors;
 mod support;
 mod take_overs;
 mod tiered_config;

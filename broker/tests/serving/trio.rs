@@ -359,7 +359,9 @@ impl Trio {
                 let said = answer.remark.as_deref().unwrap_or_default();
                 assert!(
                     answer.code == 0
-                        || ["timed out", "not respond", "it lacks"].iter().any(|why| said.contains(why)),
+                        || ["timed out", "not respond", "it lacks", "is unfit"]
+                            .iter()
+                            .any(|why| said.contains(why)),
                     "{said}"
                 );
             }
@@ -380,6 +382,15 @@ impl Trio {
 
     pub async fn stop_one(&mut self, number: usize) {
         self.replicas[number].take().expect("it runs").stop().await;
+    }
+
+    /// Stops a replica as after a second signal.
+    pub async fn stop_one_in_a_hurry(&mut self, number: usize) {
+        let shutdown = daemon::Shutdown::new();
+        shutdown.request();
+        shutdown.hurry();
+        let broker = self.replicas[number].take().expect("it runs").broker;
+        broker.stop_unless_hurried(&shutdown).await.expect("the broker stops cleanly");
     }
 
     /// Cuts the power of all simulated replicas, at a moment when everything that they have written is on their disks.

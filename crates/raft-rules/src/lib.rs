@@ -13,6 +13,7 @@ mod quorum;
 mod rank;
 mod rejoining;
 mod rival_founders;
+mod successors;
 mod take_over;
 mod voting_right;
 
@@ -26,8 +27,9 @@ pub use known_group::{Claim, KnownGroup, Objection, Verdict, Witness};
 pub use machine_health::{EXAMINATION_PERIOD, Finding, MachineHealth, Symptoms};
 pub use preference::Preference;
 pub use quorum::Quorum;
-pub use rank::{Obstacle, Rank, rank, successors};
+pub use rank::{Obstacle, Rank, rank};
 pub use rejoining::{RejoinStep, Seat};
 pub use rival_founders::LogContent;
+pub use successors::{Candidate, Fitness, Reason, successors};
 pub use take_over::{Survey, Survivor, TakeOverRefused};
 pub use voting_right::{Past, VotingRight};

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 /// A target that lacks more entries than this is not near. Under load a healthy replica lacks a few. DLedger allows 1,000.
-const BEHIND_MAX: u64 = 64;
+pub(crate) const NEAR_ENTRIES_MAX: u64 = 64;
 /// How long a target must have been near.
 const NEAR_FOR: Duration = Duration::from_secs(5);
 /// How long a leader waits after an attempt; twice as long after the next, up to the maximum.
@@ -33,7 +33,7 @@ impl Preference {
 
     /// The replica that should take over from `me` now. `lacks` says how many entries a voter lacks, if `me` leads and knows it.
     pub fn target(&mut self, me: u64, lacks: impl Fn(u64) -> Option<u64>, now: Instant) -> Option<u64> {
-        let is_near = |node: &u64| lacks(*node).is_some_and(|entries| entries <= BEHIND_MAX);
+        let is_near = |node: &u64| lacks(*node).is_some_and(|entries| entries <= NEAR_ENTRIES_MAX);
         let near = self.wanted.iter().copied().find(is_near).filter(|_| !self.wanted.contains(&me));
         let since = |target| match self.near {
             Some((known, since)) if known == target => since,

@@ -1,10 +1,7 @@
-//! Which replica should lead (docs/adr/0030). A replica has the rank of its worst obstacle, and a leader hands over to a higher rank.
-//! The right to vote is a separate matter.
+//! Which replica should lead (docs/adr/0030). A replica has the rank of its worst obstacle, and some obstacles keep a leader from
+//! serving. The right to vote is a separate matter.
 
-use std::cmp::Reverse;
 use std::fmt;
-
-use crate::Quorum;
 
 /// How well a replica would lead, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +48,14 @@ pub enum Obstacle {
     SlowDisk,
     #[error("its process often gets no processor or no memory")]
     Stalls,
+    #[error("a name server objects to its log or to its group")]
+    Suspended,
+    #[error("its group has no version yet at which this release serves")]
+    OldVersion,
+    #[error("it has not compared its clock with those of its group yet")]
+    UncheckedClock,
+    #[error("it has not compared its queues and tables with those of its group yet")]
+    UncheckedState,
 }
 
 /// The rank of a replica with this worst obstacle.
@@ -60,33 +65,36 @@ pub fn rank(obstacle: Option<Obstacle>, is_preferred: bool) -> Rank {
         Some(HangingDisk | Stopping | Standby | NoVote | Diverged | IncompleteLog | Refused) => Rank::Unfit,
         Some(FullDisk) => Rank::ServesReads,
         Some(UnreadableLog | WrongClock | ShortOfSpace | SlowDisk | Stalls) => Rank::Unhealthy,
-        None if is_preferred => Rank::Preferred,
-        None => Rank::Healthy,
+        // Another leader would meet these too, or they end within a moment.
+        Some(Suspended | OldVersion | UncheckedClock | UncheckedState) | None => {
+            if is_preferred {
+                Rank::Preferred
+            } else {
+                Rank::Healthy
+            }
+        }
     }
-}
-
-/// The other voters to which a leader with this obstacle hands over, the best first. `others` has those that keep up with its log.
-pub fn successors(
-    obstacle: Option<Obstacle>,
-    is_preferred: bool,
-    others: &[(u64, Rank)],
-    quorum: Quorum,
-) -> Vec<(u64, Rank)> {
-    let healthy = others.iter().filter(|(_, rank)| *rank >= Rank::Healthy).count();
-    if obstacle == Some(Obstacle::SlowDisk) && !quorum.is_met_by(healthy) {
-        // Each commit would wait for this disk under any leader, and so would the election.
-        return Vec::new();
-    }
-    let own = rank(obstacle, is_preferred);
-    let mut better = Vec::from_iter(others.iter().copied().filter(|(_, rank)| *rank > own));
-    better.sort_by_key(|(_, rank)| Reverse(*rank));
-    better
 }
 
 impl Obstacle {
     /// The reasons by which handovers are counted.
     pub const REASONS: [&str; 7] =
         ["full_disk", "unreadable_log", "clock_jump", "stalls", "slow_disk", "incomplete_log", "refused"];
+
+    /// Whether a leader with this obstacle serves no request. With any other one it serves until a successor takes over.
+    pub fn stops_service(self) -> bool {
+        use Obstacle::*;
+        match self {
+            Diverged | IncompleteLog | Suspended | OldVersion | UncheckedClock | UncheckedState => true,
+            HangingDisk | Stopping | Standby | NoVote | Refused => false,
+            FullDisk | UnreadableLog | WrongClock | ShortOfSpace | SlowDisk | Stalls => false,
+        }
+    }
+
+    /// Whether another replica may lead better than one with this obstacle.
+    pub fn lowers_rank(self) -> bool {
+        rank(Some(self), false) < Rank::Healthy
+    }
 
     /// Which of [`Self::REASONS`] this is.
     pub fn reason(self) -> Option<&'static str> {
@@ -99,6 +107,7 @@ impl Obstacle {
             Self::IncompleteLog => Some("incomplete_log"),
             Self::Refused => Some("refused"),
             Self::Stopping | Self::Standby | Self::NoVote | Self::Diverged => None,
+            Self::Suspended | Self::OldVersion | Self::UncheckedClock | Self::UncheckedState => None,
         }
     }
 }
@@ -112,36 +121,5 @@ impl fmt::Display for Rank {
             Self::Healthy => "healthy",
             Self::Preferred => "preferred",
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Obstacle::*;
-    use super::Rank::*;
-    use super::*;
-
-    /// The successors among the nodes 1 and 2 of a group of three.
-    fn after(obstacle: Option<Obstacle>, is_preferred: bool, others: &[Rank]) -> Vec<u64> {
-        let others = Vec::from_iter((1..).zip(others.iter().copied()));
-        successors(obstacle, is_preferred, &others, Quorum::of(3)).into_iter().map(|(node, _)| node).collect()
-    }
-
-    #[test]
-    fn a_leader_hands_over_to_a_higher_rank_and_never_to_its_own() {
-        assert_eq!(after(Some(IncompleteLog), false, &[Unfit, ServesReads]), [2]);
-        assert_eq!(after(Some(FullDisk), true, &[Unhealthy, Healthy]), [2, 1]);
-        assert_eq!(after(Some(FullDisk), false, &[ServesReads, ServesReads]), []);
-        assert_eq!(after(Some(Stalls), false, &[Unhealthy, Healthy]), [2]);
-        assert_eq!(after(None, false, &[Healthy, Preferred]), [2]);
-        assert_eq!(after(None, true, &[Healthy, Preferred]), []);
-    }
-
-    #[test]
-    fn a_slow_leader_hands_over_only_if_the_others_are_a_healthy_majority() {
-        assert_eq!(after(Some(SlowDisk), false, &[Healthy, Preferred]), [2, 1]);
-        assert_eq!(after(Some(SlowDisk), false, &[Healthy, Unhealthy]), []);
-        assert_eq!(after(Some(SlowDisk), false, &[Preferred]), []);
-        assert_eq!(after(Some(HangingDisk), false, &[Unhealthy]), [1]);
     }
 }

@@ -9,6 +9,7 @@ use disk::{Bug, planted};
 use futures_util::future::BoxFuture;
 use protocol::body::HARuntimeInfo;
 use raft_log::{Freshness, Placed, ProposeError, Ticket};
+use raft_rules::Reason;
 use runtime::watch;
 
 use super::appending::stamper;
@@ -26,8 +27,6 @@ use crate::{
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 /// A log that is held up for longer may have lost the lead without knowing it: the others have elected another leader by then.
 const HELD_UP_MIN: Duration = Duration::from_millis(400);
-/// How long a stop tries to transfer the leadership.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(2);
 
 /// A request that waits for a change of tables.
 struct ChangeTicket(OnApplied);
@@ -160,7 +159,7 @@ impl RaftReplica {
         // Without this, a leader that prefers this replica would transfer the leadership back while clients still look for the new
         // leader.
         self.log.set_stopping();
-        self.transfer_leadership(None, TRANSFER_WITHIN).await.is_ok()
+        self.step_down(Reason::Stopping, None).await.is_ok()
     }
 }
 
@@ -278,6 +277,10 @@ impl BrokerLog for RaftReplica {
         Box::pin(async {
             self.store.shorten_close();
             let mut is_released = self.reserve.release_if_short();
+            // This replica may have been elected after the transfer of its planned stop, or that stop was hurried.
+            if !self.hand_over().await {
+                tracing::warn!("shutting down without a leadership transfer");
+            }
             self.finish_before_stop().await;
             // The disk can fill up during the hand-over, for example when another broker on it has stopped and refills its reserve.
             let stopped =

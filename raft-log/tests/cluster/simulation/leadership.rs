@@ -11,7 +11,7 @@ use super::world::Simulation;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::test(start_paused = true)]
-async fn leadership_is_transferred_on_request_and_on_a_graceful_stop() {
+async fn leadership_is_transferred_on_request_and_a_stopped_leader_is_replaced() {
     let mut group = Simulation::formed(1, FlushMode::Async).await;
     group.write(20).await;
     let leader = group.leader().await;
@@ -22,10 +22,9 @@ async fn leadership_is_transferred_on_request_and_on_a_graceful_stop() {
     group.write(20).await;
 
     let log = group.logs.remove(&next).unwrap();
-    let (term, before) = (log.status().borrow().term, Instant::now());
+    let before = Instant::now();
     log.stop(TIMEOUT).await.unwrap();
     assert!(before.elapsed() < TIMEOUT);
-    assert!(log.status().borrow().term > term, "it stopped before the next election began");
     drop(log);
     group.write(20).await;
     group.start(next).await;

@@ -138,7 +138,7 @@ pub(crate) const TRANSFER_LEADER: Command = Command {
     about: "Transfer the leadership of a Raft group.",
     options: &[
         Opt::broker("b", "brokerAddr", "the group, or any replica").required(),
-        Opt::value("i", "node", "name of the new leader; by default the replica with the longest log"),
+        Opt::value("i", "node", "name of the new leader; by default the replica with the best rank"),
     ],
     run: |call| {
         let (group, node) = (call.given.need("b"), call.given.value("i"));

@@ -135,16 +135,15 @@ impl RaftReplica {
         }
     }
 
-    /// Judges the answers again. Returns whether this replica must not serve as a leader.
-    pub(in crate::raft) fn is_refused(&self, status: &Status) -> bool {
-        let mut heard = self.naming.heard.lock();
-        // The identity may have changed.
-        self.tell_log(&mut heard);
-        self.is_suspended(&heard, status)
+    /// Judges the answers again, because the identity may have changed.
+    pub(in crate::raft) fn review_name_servers(&self) {
+        self.tell_log(&mut self.naming.heard.lock());
     }
 
-    fn is_suspended(&self, heard: &Heard, status: &Status) -> bool {
-        let (known, is_new) = (heard.groups(), self.naming.prepared.lock().is_new);
+    /// Whether a name server's record forbids this replica to serve as a leader.
+    pub(in crate::raft) fn is_suspended(&self, status: &Status) -> bool {
+        let known = self.naming.heard.lock().groups();
+        let is_new = self.naming.prepared.lock().is_new;
         self.claim_at(status).is_some_and(|claim| {
             KnownGroup::suspension(&known, &claim).is_some()
                 || KnownGroup::stop(&known, claim.identity, is_new)

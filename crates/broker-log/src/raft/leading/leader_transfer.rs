@@ -1,8 +1,8 @@
-//! Transfers the leadership to another replica without refusing a request.
+//! Transfers the leadership to another replica without refusing a request. `step_down` has chosen that replica.
 
 use std::time::Duration;
 
-use raft_log::{GroupError, Role, Status};
+use raft_log::{GroupError, Role};
 use tokio::sync::oneshot;
 
 use super::leader_state::Hold;
@@ -14,41 +14,34 @@ const FINISHED_WITHIN: Duration = Duration::from_millis(300);
 const TAKEN_WITHIN: Duration = Duration::from_millis(300);
 /// By how much slow disks prolong each of these two steps at most.
 const SLOW_DISKS_MAX: Duration = Duration::from_secs(3);
-/// A replica that lacks more entries than this does not become the leader. Source: DLedger's `maxLeadershipTransferWaitIndex`.
-const BEHIND_MAX: u64 = 1_000;
 
 impl RaftReplica {
-    /// Transfers the leadership to the voter `to`, or to the best one, and waits until it leads. Without other voters this does
-    /// nothing.
+    /// Transfers the leadership to the voter `target`. If another replica wins the election, this fails only if `is_named`.
     /// No request is refused meanwhile: new ones are parked, and those admitted before are committed first. A leader that keeps the
     /// leadership admits requests again when this returns.
-    pub(in crate::raft) async fn transfer_leadership(
+    pub(super) async fn transfer_leadership(
         &self,
-        to: Option<u64>,
+        target: u64,
+        is_named: bool,
         within: Duration,
     ) -> Result<(), GroupError> {
         // The last requests need up to three commits, and the election as many syncs.
         let commits = (self.log.commit_time() * 3).min(SLOW_DISKS_MAX);
         let syncs = (self.log.sync_time() * 3).min(SLOW_DISKS_MAX);
         let deadline = tokio::time::Instant::now() + within + commits + syncs;
-        if let Some(to) = to {
-            check_target(&self.log.status().borrow(), to)?;
-        }
         let mut outcome = Ok(());
         let mut hold: Option<Hold> = None;
         loop {
-            let status = self.log.status().borrow().clone();
-            if status.role != Role::Leader {
+            if !self.is_raft_leader() {
                 // The state of this replica follows in a moment. A request that it admits before would be refused by the log.
                 hold.into_iter().for_each(Hold::keep);
                 // A replica that took over after our timeout leads all the same.
-                return match (to, outcome) {
-                    (None, _) => Ok(()),
-                    (Some(to), Err(GroupError::TimedOut)) => self.await_election(to, deadline).await,
-                    (Some(_), outcome) => outcome,
+                return match outcome {
+                    _ if !is_named => Ok(()),
+                    Err(GroupError::TimedOut) => self.await_election(target, deadline).await,
+                    outcome => outcome,
                 };
             }
-            let Some(target) = to.or_else(|| self.best_target(&status)) else { return Ok(()) };
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
             if left.is_zero() {
                 tracing::warn!(target, "leadership transfer timed out");
@@ -64,12 +57,9 @@ impl RaftReplica {
         }
     }
 
-    /// The other voter with the longest log, if there is one. One that its followers have replaced comes last.
-    fn best_target(&self, status: &Status) -> Option<u64> {
-        let deposed = *self.succession.deposed.lock();
-        let is_fit = |node: u64| Some(node) != deposed && check_target(status, node).is_ok();
-        let others = status.peers.iter().filter(|peer| peer.is_voter && peer.node != self.number);
-        others.max_by_key(|peer| (is_fit(peer.node), peer.matched)).map(|peer| peer.node)
+    /// Whether this replica's log is the leader's. The replica need not serve.
+    pub(super) fn is_raft_leader(&self) -> bool {
+        self.log.status().borrow().role == Role::Leader
     }
 
     /// Waits for the next leader, and succeeds if that is `target`. The election of a distant or busy replica outlasts
@@ -83,10 +73,9 @@ impl RaftReplica {
         }
     }
 
-    /// Commits what a leader has noted before its log stops. It may have been elected after the transfer of its planned stop.
+    /// Commits what a leader has noted before its log stops. No other replica has taken over.
     pub(in crate::raft) async fn finish_before_stop(&self) {
-        let is_leader = self.log.status().borrow().role == Role::Leader;
-        if is_leader {
+        if self.is_raft_leader() {
             self.state.hold().keep();
             self.finish(FINISHED_WITHIN).await;
         }
@@ -108,17 +97,5 @@ impl RaftReplica {
         if tokio::time::timeout(within, done).await.is_err() {
             tracing::debug!("transferring leadership with requests still in flight");
         }
-    }
-}
-
-/// Checks that this replica can take over at once: no request is served while it catches up.
-pub(in crate::raft) fn check_target(status: &Status, to: u64) -> Result<(), GroupError> {
-    let refused = |why: &str| Err(GroupError::Refused(format!("n{to} {why}")));
-    match status.peers.iter().find(|peer| peer.node == to && peer.is_voter) {
-        None => refused("is not a voter of this group"),
-        Some(peer) if peer.matched.unwrap_or(0) + BEHIND_MAX < status.last.unwrap_or(0) => {
-            refused("is too far behind to lead")
-        }
-        Some(_) => Ok(()),
     }
 }

@@ -2,10 +2,11 @@
 
 pub(super) mod hand_over;
 pub(super) mod leader_state;
-pub(super) mod leader_transfer;
+mod leader_transfer;
 pub(super) mod obstacles;
 mod role;
 mod room_search;
+mod step_down;
 pub(super) mod succession;
 pub(super) mod support;
 mod term;

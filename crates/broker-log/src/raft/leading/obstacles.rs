@@ -1,12 +1,14 @@
-//! Finds what speaks against this replica as the leader, from which its rank follows (docs/adr/0030).
+//! Finds what speaks against this replica as the leader, from which follow its rank and whether it serves (docs/adr/0030).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use config::FlushDiskType;
+use raft_log::Status;
 use raft_rules::{EXAMINATION_PERIOD, MachineHealth, Obstacle, Rank, Symptoms, rank};
 
 use crate::Leadership;
+use crate::raft::integrity::Standing;
 use crate::raft::replica::RaftReplica;
 
 /// How often the machine is examined while the replica gets neither requests nor entries.
@@ -34,26 +36,42 @@ impl RaftReplica {
         !self.store.is_disk_full() && self.log.has_room()
     }
 
-    /// The worst that the examination of the machine cannot see.
-    fn obstacle_in_group(&self) -> Option<Obstacle> {
+    /// The obstacles that the examination of the machine cannot see.
+    pub(super) fn obstacles(&self, status: &Status) -> impl Iterator<Item = Obstacle> + Clone + use<> {
         let hangs = self.syncs_apart().is_zero() && self.log.sync_pace().runs_for >= HANGS_AFTER;
+        // In this order: a replica that has just become complete counts as diverged until its queues are rebuilt.
+        let is_incomplete = self.missing_bytes() > 0;
+        let standing = self.applier.integrity.status().standing;
+        // A leader that serves already continues until its state fails a comparison.
+        let is_unchecked = standing == Standing::Unchecked
+            && self.state.current() != Leadership::Leads { term: status.term };
         let obstacles = [
             (hangs, Obstacle::HangingDisk),
-            (self.is_standby(), Obstacle::Standby),
-            (self.applier.integrity.status().standing.differs(), Obstacle::Diverged),
-            (self.missing_bytes() > 0, Obstacle::IncompleteLog),
+            (status.is_standby(self.number), Obstacle::Standby),
+            (standing.differs(), Obstacle::Diverged),
+            (is_incomplete, Obstacle::IncompleteLog),
             (self.lacks_name(), Obstacle::Refused),
             (!self.has_room(), Obstacle::FullDisk),
             (self.clock.ahead_ms() != 0, Obstacle::WrongClock),
             (self.retention.is_short_alone(), Obstacle::ShortOfSpace),
+            (self.is_suspended(status), Obstacle::Suspended),
+            (!self.has_served_version(), Obstacle::OldVersion),
+            (!*self.clock.is_compared.borrow(), Obstacle::UncheckedClock),
+            (is_unchecked, Obstacle::UncheckedState),
         ];
-        obstacles.into_iter().filter_map(|(is_there, obstacle)| is_there.then_some(obstacle)).min()
+        obstacles.into_iter().filter_map(|(is_there, obstacle)| is_there.then_some(obstacle))
     }
 
     /// Tells the log the worst obstacle, and wakes the task that hands over. Returns the obstacle for which this replica should hand
     /// over now. A doubt about its machine keeps a replica from receiving the leadership, but does not take it away.
     pub(in crate::raft) fn review_obstacles(&self) -> Option<Obstacle> {
-        let in_group = self.obstacle_in_group();
+        let status = self.log.status().borrow().clone();
+        self.review(self.obstacles(&status))
+    }
+
+    /// [`Self::review_obstacles`] for a caller that has just found them.
+    pub(super) fn review(&self, obstacles: impl Iterator<Item = Obstacle>) -> Option<Obstacle> {
+        let in_group = obstacles.filter(|obstacle| obstacle.lowers_rank()).min();
         let leadership = self.state.current();
         let is_ready = self.log.status().borrow().ready;
         let is_elected = self.elected_term().is_some();

@@ -3,7 +3,6 @@
 use raft_log::{Role, Status};
 
 use crate::Leadership;
-use crate::raft::integrity::Standing;
 
 /// A step that a change of leadership requires. The steps are in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,42 +18,21 @@ pub(in crate::raft) enum Act {
     Register,
 }
 
-/// The leadership that follows from a status. `leader_address` is the address that the leader announced for clients.
-pub(in crate::raft) fn leadership(status: &Status, leader_address: Option<String>) -> Leadership {
+/// The leadership that follows from a status. `may_serve` says that no obstacle stops this replica's service. `leader_address` is
+/// the address that the leader announced for clients.
+pub(in crate::raft) fn leadership(
+    status: &Status,
+    may_serve: bool,
+    leader_address: Option<String>,
+) -> Leadership {
     let term = status.term;
     match status.role {
-        Role::Leader if status.ready => Leadership::Leads { term },
+        Role::Leader if status.ready && may_serve => Leadership::Leads { term },
         Role::Leader | Role::Candidate | Role::Stopped => Leadership::Leaderless { term },
         Role::Follower | Role::Learner if status.leader.is_some() => {
             Leadership::Follows { term, leader: leader_address }
         }
         Role::Follower | Role::Learner => Leadership::Leaderless { term },
-    }
-}
-
-/// A leader begins to serve only with a state that has passed a comparison, and stops when its state fails one.
-pub(in crate::raft) fn with_standing(
-    before: &Leadership,
-    after: Leadership,
-    standing: Standing,
-) -> Leadership {
-    match (&after, standing) {
-        (Leadership::Leads { term }, Standing::Disputed | Standing::Diverged) => {
-            Leadership::Leaderless { term: *term }
-        }
-        (Leadership::Leads { term }, Standing::Unchecked) if *before != after => {
-            Leadership::Leaderless { term: *term }
-        }
-        _ => after,
-    }
-}
-
-/// A leader does not serve while it lacks a part of its group's log, has not compared its clock, is refused by a name server, or has
-/// yet to set the group's version.
-pub(in crate::raft) fn unless_unfit(leadership: Leadership, is_unfit: bool) -> Leadership {
-    match leadership {
-        Leadership::Leads { term } if is_unfit => Leadership::Leaderless { term },
-        other => other,
     }
 }
 
@@ -96,24 +74,38 @@ mod tests {
     #[test]
     fn a_leader_serves_only_when_everything_before_its_term_is_applied() {
         assert_eq!(
-            leadership(&status(Role::Leader, false, Some(1)), None),
+            leadership(&status(Role::Leader, false, Some(1)), true, None),
             Leadership::Leaderless { term: 3 }
         );
-        assert_eq!(leadership(&status(Role::Leader, true, Some(1)), None), Leadership::Leads { term: 3 });
+        assert_eq!(
+            leadership(&status(Role::Leader, true, Some(1)), true, None),
+            Leadership::Leads { term: 3 }
+        );
+    }
+
+    #[test]
+    fn a_leader_whose_obstacle_stops_its_service_counts_as_no_leader() {
+        assert_eq!(
+            leadership(&status(Role::Leader, true, Some(1)), false, None),
+            Leadership::Leaderless { term: 3 }
+        );
     }
 
     #[test]
     fn a_follower_knows_where_to_send_others_once_the_leader_has_said_so() {
         let follower = status(Role::Follower, false, Some(2));
-        assert_eq!(leadership(&follower, None), Leadership::Follows { term: 3, leader: None });
+        assert_eq!(leadership(&follower, true, None), Leadership::Follows { term: 3, leader: None });
         let address = Some("10.0.0.2:10911".to_owned());
-        assert_eq!(leadership(&follower, address.clone()), Leadership::Follows { term: 3, leader: address });
         assert_eq!(
-            leadership(&status(Role::Follower, false, None), None),
+            leadership(&follower, true, address.clone()),
+            Leadership::Follows { term: 3, leader: address }
+        );
+        assert_eq!(
+            leadership(&status(Role::Follower, false, None), true, None),
             Leadership::Leaderless { term: 3 }
         );
         assert_eq!(
-            leadership(&status(Role::Candidate, false, None), None),
+            leadership(&status(Role::Candidate, false, None), true, None),
             Leadership::Leaderless { term: 3 }
         );
     }

@@ -24,7 +24,7 @@ pub(in crate::raft) struct Succession {
     pub(super) wanted: Notify,
     /// The search for a replica whose disk has room. A refused send begins it, and `hand_over` ends it.
     pub(super) room: RoomSearch,
-    /// How often `hand_over` has begun a transfer to a preferred leader.
+    /// How often `step_down` has begun a transfer to a preferred leader.
     pub(super) preferred_transfers: AtomicU64,
     /// The term of a leader that `support` would replace.
     pub(super) complaint: Mutex<Option<u64>>,

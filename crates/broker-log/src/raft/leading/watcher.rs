@@ -8,6 +8,7 @@ use daemon::Shutdown;
 use disk::{Bug, planted};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
+use raft_rules::Obstacle;
 
 use super::role::{self, Act};
 use super::term;
@@ -43,7 +44,6 @@ impl Watcher {
             drop(integrity.borrow_and_update());
             let seen = status.borrow_and_update().clone();
             self.look(&seen);
-            self.replica.review_obstacles();
             self.replica.forget_settled_loss().await;
             if seen.outcast != outcast {
                 outcast = seen.outcast;
@@ -96,17 +96,14 @@ impl Watcher {
         if status.ready {
             replica.prepare_identity(status);
         }
-        let is_refused = replica.is_refused(status);
+        replica.review_name_servers();
         let address = status.leader.and_then(|leader| replica.addresses.of(leader));
         let before = replica.state.current();
         let elsewhere = self.led_elsewhere(status);
         let is_deposed = elsewhere.is_some();
-        let after = elsewhere.unwrap_or_else(|| role::leadership(status, address));
-        let has_version = replica.has_served_version();
-        // In this order: a replica that has just become complete counts as diverged until its queues are rebuilt.
-        let is_unfit = replica.missing_bytes() > 0 || !*replica.clock.is_compared.borrow();
-        let after = role::unless_unfit(after, is_unfit || is_refused || !has_version);
-        let after = role::with_standing(&before, after, replica.applier.integrity.status().standing);
+        let obstacles = replica.obstacles(status);
+        let may_serve = !obstacles.clone().any(Obstacle::stops_service);
+        let after = elsewhere.unwrap_or_else(|| role::leadership(status, may_serve, address));
         let acts = role::acts(&before, &after);
         replica.record.note_leadership(&after, replica.log.last_transfer(), now, replica.runtime.unix_ms());
         if acts.is_empty() && !matches!(after, Leadership::Leaderless { .. }) {
@@ -136,6 +133,7 @@ impl Watcher {
             let cause = if leads { UnknownCause::CommitTimeout } else { UnknownCause::LeadershipLost };
             replica.appends.in_flight.expire(now, cause);
         }
+        replica.review(obstacles);
     }
 
     /// The leader of a later term, as long as this replica's own log is held up and does not know it.

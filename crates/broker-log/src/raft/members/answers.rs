@@ -6,10 +6,10 @@ use daemon::Tasks;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use raft_log::Answering;
-use raft_rules::{Rank, rank};
+use raft_rules::{Fitness, Rank, rank};
 use tokio::sync::{mpsc, oneshot};
 
-use super::questions::{Fitness, Question};
+use super::questions::Question;
 use crate::raft::comparison;
 use crate::raft::replica::RaftReplica;
 use crate::raft::retention;

@@ -4,21 +4,17 @@ use std::time::Duration;
 
 use protocol::body::{RaftPeerStatus, RaftStatusBody};
 use raft_log::{GroupError, Role};
-use raft_rules::{GroupIdentity, rank};
+use raft_rules::{GroupIdentity, Reason, rank};
 
-use super::questions::Fitness;
 use super::replica_addresses::GroupFact;
 use crate::raft::integrity::{IntegrityStatus, Standing};
-use crate::raft::leading::leader_transfer::check_target;
 use crate::raft::replica::RaftReplica;
 use crate::raft::version::version_table::version_max;
 use crate::state::Change;
 use crate::{BrokerLog, Leadership, LogError, OperationError, ReplicaError, change};
 
-/// How long a leadership transfer may take; it usually takes about ten milliseconds.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
-/// How long the target of a transfer may take to say how well it would lead.
-const FITNESS_WITHIN: Duration = Duration::from_secs(2);
+/// How long the election may take that ends a leadership transfer.
+const ELECTED_WITHIN: Duration = Duration::from_secs(3);
 /// How long a change of members is retried.
 const INSIST_FOR: Duration = Duration::from_secs(5);
 /// How long a new member may take until it votes. `mqadmin` waits ten seconds for the answer.
@@ -148,6 +144,7 @@ impl RaftReplica {
             Role::Learner if self.log.lag().behind.is_some_and(|lag| lag <= STANDBY_LAG_MAX) => None,
             Role::Learner => Some(CATCHING_UP),
             Role::Leader if status.ready && !self.log.has_lease() => Some("has no majority"),
+            Role::Leader if self.state.is_beginning() => Some("has not begun its term yet"),
             Role::Leader if status.ready && matches!(self.state.current(), Leadership::Leads { .. }) => None,
             Role::Leader | Role::Candidate => Some("has no leader yet"),
             Role::Follower if status.leader.is_none() => Some("has no leader yet"),
@@ -212,14 +209,7 @@ impl RaftReplica {
         match to {
             _ if leader != Some(self.number) => Err(GroupError::NotLeader { leader }.into()),
             Some(to) if to == self.number => Ok(()),
-            Some(to) => {
-                check_target(&self.log.status().borrow(), to)?;
-                match why_unfit(self.fitness_of(to, FITNESS_WITHIN).await) {
-                    Some(why) => Err(GroupError::Refused(format!("n{to} cannot lead: {why}")).into()),
-                    None => Ok(self.transfer_leadership(Some(to), TRANSFER_WITHIN).await?),
-                }
-            }
-            None => Ok(self.transfer_leadership(None, TRANSFER_WITHIN).await?),
+            to => Ok(self.step_down(Reason::Command, to).await.map(drop)?),
         }
     }
 
@@ -228,8 +218,7 @@ impl RaftReplica {
         let preferred = self.preferred();
         let first = preferred.first()?;
         let mut status = self.log.status();
-        let elected =
-            tokio::time::timeout(TRANSFER_WITHIN, status.wait_for(|status| status.leader.is_some()));
+        let elected = tokio::time::timeout(ELECTED_WITHIN, status.wait_for(|status| status.leader.is_some()));
         let leader = elected.await.ok()?.ok()?.leader.filter(|leader| !preferred.contains(leader))?;
         Some(format!(
             "preferredLeaderIds names n{first} and not n{leader}, so this transfer is undone once a preferred replica is healthy and \
@@ -337,20 +326,6 @@ impl RaftReplica {
             }
             tracing::info!(%error, "membership change is not complete yet");
             tokio::time::sleep(INSIST_AGAIN).await;
-        }
-    }
-}
-
-/// Why a replica would give the leadership away at once, and what to do about it.
-fn why_unfit(fitness: Option<Fitness>) -> Option<String> {
-    let Some(fitness) = fitness else {
-        return Some("it does not respond. Start it, or name another voter".to_owned());
-    };
-    match (fitness.missing_bytes, fitness.clock_ahead_ms) {
-        (0, 0) => None,
-        (0, ms) => Some(format!("its clock differs from those of its group by {ms} ms. Synchronize it")),
-        (bytes, _) => {
-            Some(format!("it lacks {bytes} bytes of its group's log. Wait until it has fetched them"))
         }
     }
 }

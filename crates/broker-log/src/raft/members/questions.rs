@@ -16,7 +16,7 @@ pub(in crate::raft) enum Question {
     Clock,
     /// The answer is the member's report for retention.
     Retention,
-    /// The answer is its [`Fitness`].
+    /// The answer is its [`raft_rules::Fitness`].
     Fitness,
     /// Asks the leader to delete what has expired, at any hour. The answer is the start of the group's log after that.
     DeleteExpired,
@@ -30,26 +30,10 @@ pub(in crate::raft) enum Question {
     Complaint,
 }
 
-/// How well a member would lead.
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::raft) struct Fitness {
-    pub(in crate::raft) missing_bytes: u64,
-    pub(in crate::raft) clock_ahead_ms: i64,
-    /// Whether its rank is unhealthy or better.
-    pub(in crate::raft) can_serve: bool,
-    /// Whether its rank is above unfit.
-    pub(in crate::raft) can_serve_reads: bool,
-}
-
 impl RaftReplica {
     /// The numbers of some members, in rising order.
     pub(in crate::raft) fn members(&self, is_wanted: impl Fn(&PeerStatus) -> bool) -> Vec<u64> {
         self.log.status().borrow().peers.iter().filter(|peer| is_wanted(peer)).map(|peer| peer.node).collect()
-    }
-
-    /// `None` if the member does not say.
-    pub(in crate::raft) async fn fitness_of(&self, node: u64, within: Duration) -> Option<Fitness> {
-        self.ask(node, Question::Fitness, within).await
     }
 
     /// `None` if the member cannot be reached, or has failed to answer.

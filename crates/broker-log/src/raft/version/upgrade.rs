@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_log::GroupError;
-use raft_rules::Quorum;
+use raft_rules::{Quorum, Reason};
 
 use super::migrations;
 use super::version_table::{VersionTable, version_max};
@@ -24,8 +24,6 @@ use crate::{BrokerLog, GroupVersion, LogError, OperationError, ReplicaError, cha
 const PERIOD: Duration = Duration::from_secs(1);
 /// The pause after an attempt to set the version.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// How long a leader that cannot set the version tries to hand over.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(1);
 
 /// By node, the latest version that it reads.
 type Answers = BTreeMap<u64, Result<GroupVersion, GroupError>>;
@@ -121,7 +119,11 @@ impl RaftReplica {
         let version = match lowest_version(&answers, &self.log.committed_voters()) {
             Ok(version) => version,
             Err(error) => {
-                self.hand_over_for(&error).await;
+                // A member of an earlier release serves at the group's version.
+                let old = if let ReplicaError::MemberTooOld { node, .. } = error { Some(node) } else { None };
+                if let Err(error) = self.step_down(Reason::OldVersion, old).await {
+                    tracing::debug!(%error, "leadership transfer has not succeeded yet");
+                }
                 return Err(error.into());
             }
         };
@@ -132,14 +134,6 @@ impl RaftReplica {
             migrations::raise_version(self).await?
         };
         Ok(self.set_version(&changes).await?)
-    }
-
-    /// Leaves the leadership to a member of an earlier release, which serves at the group's version.
-    async fn hand_over_for(&self, obstacle: &ReplicaError) {
-        let target = if let ReplicaError::MemberTooOld { node, .. } = obstacle { Some(*node) } else { None };
-        if let Err(error) = self.transfer_leadership(target, TRANSFER_WITHIN).await {
-            tracing::debug!(%error, "leadership transfer has not succeeded yet");
-        }
     }
 
     async fn set_version(&self, changes: &[Change]) -> Result<(), LogError> {

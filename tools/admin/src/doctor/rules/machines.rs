@@ -3,7 +3,7 @@
 use diagnostics::{Certificate, Diagnostics, FailingTask};
 use protocol::body::RaftStatusBody;
 use protocol::perm;
-use raft_rules::{Obstacle, Quorum, Rank, successors};
+use raft_rules::{Candidate, Obstacle, Quorum, Rank, Reason, successors};
 
 use super::{Exam, name_servers};
 use crate::doctor::finding::Severity::{Error, Note, Warning};
@@ -130,10 +130,12 @@ fn successor<'a>(broker: &Broker, process: &'a Process, diagnostics: &Diagnostic
         let replica = broker.replica(&peer.node).filter(|_| peer.node != status.node)?;
         let keeps_up = peer.alive == "yes" && !diagnostics.replication.behind_ms.contains_key(&peer.node);
         let is_slow = replica.diagnostics.as_ref().is_some_and(|own| own.disk.slow_seconds >= SLOW_SECONDS);
-        Some((place, healthy_rank(replica.raft.as_ref()?).filter(|_| keeps_up && !is_slow)?))
+        let rank = healthy_rank(replica.raft.as_ref()?).filter(|_| keeps_up && !is_slow)?;
+        Some(Candidate::of_rank(place, rank))
     });
-    let best = successors(Some(Obstacle::SlowDisk), false, &Vec::from_iter(others), Quorum::of(voters.len()));
-    best.first().map(|(place, _)| voters[*place as usize].node.as_str())
+    let (reason, quorum) = (Reason::Obstacle(Obstacle::SlowDisk), Quorum::of(voters.len()));
+    let best = successors(reason, Rank::Unhealthy, &Vec::from_iter(others), quorum);
+    best.first().map(|best| voters[best.node as usize].node.as_str())
 }
 
 /// The machine of a refused leader is sound. The trouble is over once a leader with the same name servers serves.
