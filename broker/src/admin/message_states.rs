@@ -8,6 +8,7 @@ use protocol::message::MessageView;
 use protocol::{RequestCode, topic};
 use serde_json::{Value, json};
 
+use super::diagnostics::parked_transactions;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Answer, Request, Row, Run, success, unsigned};
@@ -17,11 +18,16 @@ pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
 }
 
 /// The request names a message by topic, queue and offset: a half message, or any other together with a consumer group.
+/// For TRANS_CHECK_MAX_TIME_TOPIC the response lists the parked transactions, from an offset of the half queue on.
 fn states(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
     let topic: String = request.field("topic")?;
     let (queue, offset) = (request.field("queueId")?, request.field("queueOffset")?);
     let body = if topic == topic::TRANSACTION_HALF {
         transaction(parts, offset)
+    } else if topic == topic::TRANSACTION_CHECK_MAX_TIME
+        && !request.command.ext_fields.contains("consumerGroup")
+    {
+        json!(parked_transactions::list(parts, offset)?)
     } else {
         let group: String = request.field("consumerGroup")?;
         of_group(parts, (&group, &topic, queue), offset)?

@@ -269,7 +269,7 @@ impl Search<'_> {
     fn transactions(&mut self) -> Result<u64, BrokerError> {
         let (mut count, mut next) = (0, 0);
         while self.has_time() {
-            let open = self.parts.transaction_table.open_from(next, TRANSACTIONS_TOGETHER);
+            let open = self.parts.transaction_table.undecided_from(next, TRANSACTIONS_TOGETHER);
             let Some(last) = open.last() else { break };
             next = last + 1;
             count += self.in_queue(topic::TRANSACTION_HALF, 0, open)?;

@@ -20,6 +20,7 @@ use crate::consumer_offset::OffsetTable;
 use crate::lite::LiteFeature;
 use crate::request::unsigned;
 use crate::topic::TopicTable;
+use crate::transaction::TransactionTable;
 
 /// A search that finds the first segment held is repeated only after so many times as long as it took.
 const SEARCH_REST: u32 = 100;
@@ -31,6 +32,7 @@ const LOSSES_MAX: usize = 1_000;
 const LOGGED_AGAIN: Duration = Duration::from_secs(600);
 
 /// A consumer group and a topic. Open dead letters have [`DEAD_LETTERS_GROUP`] and their dead-letter topic.
+/// Parked transactions have that group and TRANS_CHECK_MAX_TIME_TOPIC.
 pub(crate) type Reader = (String, String);
 
 /// The unread messages of one broker.
@@ -41,6 +43,7 @@ pub(crate) struct Unread {
     groups: Arc<GroupTable>,
     offsets: Arc<OffsetTable>,
     lite: Arc<LiteFeature>,
+    transactions: Arc<TransactionTable>,
     runtime: Runtime,
     /// Until when the first segment counts as held without another search.
     held_until: Mutex<Option<Instant>>,
@@ -55,6 +58,7 @@ impl Unread {
         groups: &Arc<GroupTable>,
         offsets: &Arc<OffsetTable>,
         lite: &Arc<LiteFeature>,
+        transactions: &Arc<TransactionTable>,
         runtime: &Runtime,
     ) -> Self {
         Self {
@@ -63,6 +67,7 @@ impl Unread {
             groups: Arc::clone(groups),
             offsets: Arc::clone(offsets),
             lite: Arc::clone(lite),
+            transactions: Arc::clone(transactions),
             runtime: runtime.clone(),
             held_until: Mutex::default(),
             losses: Mutex::default(),
@@ -149,6 +154,10 @@ impl Unread {
             *first = position.min(*first);
         }
         firsts.retain(|(_, name), position| *position < before && !self.outlives_in_bucket(log, name));
+        // Tiered storage takes no half messages.
+        let parked = self.transactions.first_parked_position(log).filter(|position| *position < before);
+        let reader = (DEAD_LETTERS_GROUP.to_owned(), topic::TRANSACTION_CHECK_MAX_TIME.to_owned());
+        firsts.extend(parked.map(|position| (reader, position)));
         firsts
     }
 
@@ -233,7 +242,12 @@ impl Unread {
 }
 
 fn log_loss((group, name): &Reader) {
-    if group == DEAD_LETTERS_GROUP {
+    if name == topic::TRANSACTION_CHECK_MAX_TIME {
+        tracing::warn!(
+            "a disk is nearly full: deleting expired transactions that are parked and undecided. Decide or dismiss the \
+             others with mqadmin resumeCheckHalfMessage, or add disk space"
+        );
+    } else if group == DEAD_LETTERS_GROUP {
         tracing::warn!(
             "a disk is nearly full: deleting expired dead letters of {name} that are still open. Resend or \
              dismiss the others with mqadmin deadLetters, or add disk space"

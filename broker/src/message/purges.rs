@@ -92,6 +92,11 @@ impl Purges {
         matches!(self.find(record), Ok(Some(_)))
     }
 
+    /// The number of purges that the log has had; 0 while it has none.
+    pub(crate) fn count(&self) -> u64 {
+        self.queue().map_or(0, |queue| queue.max_offset())
+    }
+
     /// Deletes the queues of topics that have nothing but purged messages. A slave deletes no queues, so it has them when it is
     /// promoted. Nothing may be appended meanwhile.
     pub(crate) fn delete_purged_queues(&self) -> Result<(), StoreError> {

@@ -1,6 +1,6 @@
 //! Brings the transaction table up to date at a start, before the broker serves requests: the log may have more than the table.
 //!
-//! A commit lies after its half message in the log, so the log is read from the first open half message at the earliest. Usually
+//! A commit lies after its half message in the log, so the log is read from the first undecided half message at the earliest. Usually
 //! the table lacks only the last seconds. A replica's table lacks nothing, unless an earlier release saved it.
 
 use std::collections::HashMap;
@@ -129,7 +129,7 @@ impl Reading<'_> {
     /// which the table knew them. A replica does not forget those that have expired on its own disk: its leader decides that.
     fn know_half_messages(&self, first: u64, forgets_expired: bool) -> u64 {
         let (min, max) = (self.half_queue.min_offset(), self.half_queue.max_offset());
-        self.table.with_halves(|halves| {
+        let seen = self.table.with_halves(|halves| {
             // A power cut took the half messages after this.
             halves.cut(max);
             let seen = halves.next();
@@ -138,18 +138,40 @@ impl Reading<'_> {
                 halves.forget_before(if seen == 0 { min.max(first) } else { min });
             }
             halves.arrived(max - 1);
-            halves.superseded_before(first);
             seen
-        })
+        });
+        self.park_copied(first);
+        self.table.with_halves(|halves| halves.superseded_before(first));
+        seen
     }
 
-    /// Reads the log from `from` on, as far as it can concern open half messages.
+    /// An open half message before Java's offset is not superseded if it has a copy in TRANS_CHECK_MAX_TIME_TOPIC. A slave has saved
+    /// that offset before its own table, or an operator has just resumed the checks.
+    fn park_copied(&self, java_first: u64) {
+        let Some(&first) = self.table.open_from(0, 1).first().filter(|first| **first < java_first) else {
+            return;
+        };
+        let Some(copies) = self.store.find_queue(topic::TRANSACTION_CHECK_MAX_TIME, 0) else { return };
+        let begin = self.position_of(first);
+        let units = (copies.min_offset()..copies.max_offset()).rev().filter_map(|at| copies.unit(at).ok()?);
+        for unit in units.filter(|unit| unit.is_message()).take_while(|unit| unit.physical_offset > begin) {
+            self.table.follow_copy(unit.physical_offset);
+        }
+    }
+
+    fn position_of(&self, half: u64) -> u64 {
+        self.store.queue_positions().needed_from(topic::TRANSACTION_HALF, 0, half)
+    }
+
+    /// Reads the log from `from` on, as far as it can concern open half messages. Parked ones need the part that the table lacks.
     fn read_log(&mut self, from: u64) -> Result<(), OperationError> {
-        let Some(first) = self.table.open_from(0, 1).first().copied() else { return Ok(()) };
+        let after = |halves: Vec<u64>, from: u64| Some(self.position_of(*halves.first()?).max(from));
+        let of_open = after(self.table.open_from(0, 1), from);
+        let of_parked = after(self.table.parked_from(0, 1), self.table.followed());
         let store = Arc::clone(self.store);
-        let position = store.queue_positions().needed_from(topic::TRANSACTION_HALF, 0, first);
-        if position < store.applied() {
-            store.messages_since(from.max(position), &mut |record| self.read(record))?;
+        if let Some(position) = of_open.into_iter().chain(of_parked).min().filter(|at| *at < store.applied())
+        {
+            store.messages_since(position, &mut |record| self.read(record))?;
         }
         Ok(())
     }

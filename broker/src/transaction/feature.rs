@@ -29,11 +29,17 @@ impl Feature for TransactionFeature {
     }
 
     fn on_arrival(&self) -> Option<OnArrival> {
-        let table = Arc::clone(&self.table);
-        Some(Box::new(move |arrival| table.arrived(arrival)))
+        let (table, is_slave) = (Arc::clone(&self.table), self.is_slave);
+        Some(Box::new(move |arrival| {
+            if is_slave && &**arrival.queue.topic() == topic::TRANSACTION_CHECK_MAX_TIME {
+                table.follow_copy(arrival.physical_offset);
+            }
+            table.arrived(arrival);
+        }))
     }
 
-    /// A slave does not see which half messages its master has given up, but it copies the offset of the master's first open one.
+    /// A slave does not see which half messages RocketMQ has given up or written again, but it copies the offset of its
+    /// master's first open one.
     fn waiting_from(&self, queues: &dyn QueuePositions) -> u64 {
         let of_master = self.offsets.get(GROUP, topic::TRANSACTION_HALF, 0).filter(|_| self.is_slave);
         queues.needed_from(

@@ -86,11 +86,24 @@ impl Halves {
         self.open.contains(offset)
     }
 
+    /// Whether its checks have ended without an outcome.
+    pub(super) fn is_parked(&self, offset: u64) -> bool {
+        self.given_up.contains(offset)
+    }
+
     /// The first open half messages from `offset` on.
     pub(super) fn open_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
-        let mut open = self.open.iter();
-        open.advance_to(offset);
-        open.take(count_max).collect()
+        all_from(&self.open, offset).take(count_max).collect()
+    }
+
+    /// The first parked half messages from `offset` on.
+    pub(super) fn parked_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
+        all_from(&self.given_up, offset).take(count_max).collect()
+    }
+
+    /// The last parked half message.
+    pub(super) fn last_parked(&self) -> Option<u64> {
+        self.given_up.max()
     }
 
     /// The number of open half messages before this offset.
@@ -166,9 +179,13 @@ impl Halves {
 
 /// The first offset of a set from `offset` on.
 pub(super) fn first_from(set: &RoaringTreemap, offset: u64) -> Option<u64> {
+    all_from(set, offset).next()
+}
+
+fn all_from(set: &RoaringTreemap, offset: u64) -> impl Iterator<Item = u64> {
     let mut offsets = set.iter();
     offsets.advance_to(offset);
-    offsets.next()
+    offsets
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //! broker checks back with producers that do neither.
 //!
 //! `message` stores a half message in RMQ_SYS_TRANS_HALF_TOPIC. `end` ends a transaction for any protocol,
-//! `table` follows the log and knows the open ones, `service` checks back with their producers, and `moves` takes
-//! them out of retention's way.
+//! `table` follows the log and knows the open ones, `service` checks back with their producers, `parking` keeps
+//! those that stay undecided, and `moves` takes the open ones out of retention's way.
 
 mod backlog;
 mod catch_up;
@@ -18,6 +18,7 @@ mod late_commits;
 mod moves;
 mod named_half;
 mod op_message;
+mod parking;
 mod questions;
 mod requests;
 mod rounds;

@@ -19,9 +19,9 @@ use store::{Admission, StoreError};
 
 use super::end::{EndTransaction, Transactions, outcome_of_put};
 use super::named_half;
-use super::table::{Outcome, TransactionChange};
+use super::table::Outcome;
 use crate::error::BrokerError;
-use crate::log::{change, on_appended, outcome_of};
+use crate::log::{on_appended, outcome_of};
 use crate::request::{signed, unsigned};
 
 /// The most half messages that move at once, and their bytes.
@@ -95,7 +95,7 @@ impl Transactions {
             moved.into_iter().collect::<Result<(), _>>()?;
             if !lost.is_empty() {
                 tracing::error!(offsets = ?lost, "giving up open transactions whose half messages are corrupt or missing");
-                change(&*self.writer.log, &[TransactionChange::GiveUp { halves: lost }.into()]).await?;
+                lost.into_iter().try_for_each(|offset| self.discard(offset))?;
             }
             from = next;
         }

@@ -137,9 +137,7 @@ async fn resume(questions: Arc<Questions>, request: Request) -> Answer {
     }
     let half = match message.topic {
         topic::TRANSACTION_HALF => Some(message.queue_offset),
-        topic::TRANSACTION_CHECK_MAX_TIME => {
-            transactions.table.half_at(message.prepared_transaction_offset as u64)
-        }
+        topic::TRANSACTION_CHECK_MAX_TIME => transactions.table.half_of_copy(&message),
         _ => {
             return Err(BrokerError::TransactionWrong {
                 what: "the message is not the half message of an open transaction",

@@ -1,7 +1,7 @@
-//! Looks after open transactions while this broker leads: checks back with their producers, gives up after the configured number
+//! Looks after open transactions while this broker leads: checks back with their producers, parks them after the configured number
 //! of checks that reached one, and writes the records for a Java broker.
 //!
-//! Always true: a half message is read when it has been open for a second, at each check, and when it is given up.
+//! Always true: a half message is read when it has been open for a second, at each check, and when it is parked.
 //! Transactions that end at once are never read. A new leader starts counting the checks again.
 
 use std::sync::Arc;
@@ -10,16 +10,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use protocol::body::TopicConfig;
-use protocol::message::{MessageFields, MessageView};
-use protocol::{perm, properties as names, topic};
+use protocol::message::MessageView;
+use protocol::{properties as names, topic};
 use runtime::{Next, Work, Worker};
 use store::AHEAD_REQUESTS;
 
 use super::end::Transactions;
 use super::java;
 use super::moves::began_ms;
+use super::parking::Parking;
 use super::questions::Questions;
 use super::rounds::{Due, Rounds, STEP, time_left};
 use super::table::TransactionChange;
@@ -29,9 +28,7 @@ use crate::consumer_offset::OffsetTable;
 use crate::delivery::{UNUSED_PERIOD, WAITING_PERIOD, is_held};
 use crate::error::BrokerError;
 use crate::feature::Service;
-use crate::log::{LogError, on_appended, stamp_now};
-use crate::request::signed;
-use crate::topic::TopicChange;
+use crate::log::LogError;
 
 /// How often the service runs while transactions begin, or something is in progress.
 const TICK: Duration = Duration::from_millis(200);
@@ -45,7 +42,7 @@ const SENDERS_RETURN_WITHIN: Duration = Duration::from_secs(60);
 const READ_MAX: usize = 1_000;
 /// No producer is spared for longer, whatever its message says: a clock cannot count to every number of seconds.
 const IMMUNITY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
-/// The delay before a failed attempt to give up a half message is repeated.
+/// The delay before a failed attempt to check or park a half message is repeated.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The running service.
@@ -75,7 +72,7 @@ impl CheckService {
             java_due: now,
             rounds: Rounds::new(now),
             looked_until: 0,
-            parked: Arc::default(),
+            parking: Parking::new(&transactions),
             settling: Arc::default(),
             forgetting: Arc::default(),
             leads_since: None,
@@ -108,13 +105,6 @@ impl Service for CheckService {
     }
 }
 
-/// Half messages that used up their checks: whether the log has their copies in TRANS_CHECK_MAX_TIME_TOPIC.
-#[derive(Debug, Default)]
-struct Parked {
-    kept: Vec<u64>,
-    refused: Vec<u64>,
-}
-
 struct Checks {
     transactions: Arc<Transactions>,
     questions: Arc<Questions>,
@@ -125,7 +115,7 @@ struct Checks {
     rounds: Rounds,
     /// Every open half message before this offset is scheduled.
     looked_until: u64,
-    parked: Arc<Mutex<Parked>>,
+    parking: Parking,
     /// Whether a fence is in flight that settles unknown outcomes.
     settling: Arc<AtomicBool>,
     /// Whether a change is in flight that forgets deleted half messages.
@@ -197,7 +187,7 @@ impl Checks {
             tracing::warn!(%error, "failed to send a transaction check; will retry");
             true
         });
-        self.give_up_parked(&config, now);
+        self.tend_parked(&config, now);
         if now >= self.java_due && !self.transactions.writer.log.has_peers() {
             self.java_due = now + config.broker.transaction_op_interval.duration();
             java::list_committed(&self.transactions, config.broker.transaction_op_bytes_max);
@@ -345,7 +335,7 @@ impl Checks {
         }
         if due.asked >= config.broker.transaction_check_max {
             transactions.stand_ins.lock().forget(due.half);
-            return self.park(&record, due.half);
+            return self.parking.begin(&record, due.half);
         }
         let interval = config.broker.transaction_check_interval.duration();
         let wait = FOLLOWERS_REPORT_WITHIN + SENDERS_RETURN_WITHIN.min(2 * interval);
@@ -357,61 +347,13 @@ impl Checks {
         Ok(())
     }
 
-    /// Copies a half message to the topic where operators find it.
-    fn park(&self, record: &[u8], offset: u64) -> Result<(), BrokerError> {
-        let transactions = &self.transactions;
-        transactions.table.activity.note();
-        if transactions.topics.get(topic::TRANSACTION_CHECK_MAX_TIME).is_none() {
-            self.parked.lock().refused.push(offset);
-            self.make_topic();
-            return Ok(());
-        }
-        let parked = Arc::clone(&self.parked);
-        let done = on_appended(move |outcome| {
-            let mut parked = parked.lock();
-            if outcome.is_ok() { parked.kept.push(offset) } else { parked.refused.push(offset) }
-        });
-        let half = MessageView::parse(record)?;
-        let properties = half.all_properties();
-        let copy = MessageFields {
-            prepared_transaction_offset: signed(half.physical_offset),
-            ..transactions.writer.copy_of(&half, &properties, topic::TRANSACTION_CHECK_MAX_TIME, 0)
-        };
-        transactions.writer.append_message(&copy, false, done)
-    }
-
-    fn make_topic(&self) {
-        let writer = &self.transactions.writer;
-        let name = topic::TRANSACTION_CHECK_MAX_TIME;
-        let configs = vec![TopicConfig::new(name, 1, 1, perm::READ | perm::WRITE)];
-        let limit = Some(self.transactions.topics.limit());
-        let change = TopicChange::Create { configs, stamp: stamp_now(&*writer.log, &writer.runtime), limit };
-        writer.log.propose(&[change.into()], Box::new(|_| {}));
-    }
-
-    /// Ends the checks of half messages whose copies are in the log.
-    fn give_up_parked(&mut self, config: &Config, now: Instant) {
-        let Parked { kept, refused } = std::mem::take(&mut *self.parked.lock());
-        for half in refused {
+    fn tend_parked(&mut self, config: &Config, now: Instant) {
+        for half in self.parking.finish() {
             self.rounds.add(Due { half, asked: config.broker.transaction_check_max }, now + RETRY);
         }
-        if kept.is_empty() {
-            return;
+        if let Err(error) = self.parking.discard_purged() {
+            tracing::warn!(%error, "failed to end the parked transactions of deleted topics; will retry");
         }
-        let transactions = &self.transactions;
-        tracing::warn!(
-            transactions = kept.len(),
-            first = kept.iter().min(),
-            "transactions exceeded transactionCheckMax; moved to TRANS_CHECK_MAX_TIME_TOPIC"
-        );
-        transactions.counters.expired.fetch_add(kept.len() as u64, Relaxed);
-        let (change, parked) = (TransactionChange::GiveUp { halves: kept.clone() }, Arc::clone(&self.parked));
-        let done = Box::new(move |outcome: Result<(), LogError>| {
-            if outcome.is_err() {
-                parked.lock().refused.extend(kept);
-            }
-        });
-        transactions.writer.log.propose(&[change.into()], done);
     }
 }
 

@@ -230,11 +230,11 @@ impl TransactionTable {
         store.place_of(&*store.find_queue(topic::TRANSACTION_HALF, 0)?, position).unwrap_or_else(|_| own())
     }
 
-    fn store(&self) -> Option<Arc<MessageStore>> {
+    pub(super) fn store(&self) -> Option<Arc<MessageStore>> {
         self.store.read().upgrade()
     }
 
-    fn message_at(&self, position: u64) -> Option<bytes::Bytes> {
+    pub(super) fn message_at(&self, position: u64) -> Option<bytes::Bytes> {
         self.store()?.message_at(position).ok().flatten()
     }
 
@@ -316,10 +316,11 @@ impl TransactionTable {
         first.unwrap_or_else(|| halves.next().max(offset))
     }
 
-    /// Like `begin`, for a half message that moves; false unless it is open, and no outcome is on its way.
+    /// Like `begin`, for a half message that moves or is discarded; false unless it is open or parked, and no outcome is on its way.
     pub(super) fn begin_move(&self, offset: u64) -> bool {
         let mut state = self.state.lock();
-        let is_free = state.halves.is_open(offset) && !state.ending.contains_key(&offset);
+        let is_known = state.halves.is_open(offset) || state.halves.is_parked(offset);
+        let is_free = is_known && !state.ending.contains_key(&offset);
         if is_free {
             state.ending.insert(offset, Ending::default());
         }
@@ -363,7 +364,7 @@ impl TransactionTable {
         self.state.lock().halves.counts().0
     }
 
-    /// Changes the half messages directly; only during a start.
+    /// Changes the half messages without a change in the log.
     pub(super) fn with_halves<R>(&self, change: impl FnOnce(&mut Halves) -> R) -> R {
         self.changes.fetch_add(1, Ordering::Relaxed);
         change(&mut self.state.lock().halves)

@@ -24,6 +24,7 @@ macro_rules! facts {
 }
 
 mod late_commit;
+mod parked;
 mod refusals;
 mod server;
 mod tiered;
@@ -31,6 +32,7 @@ mod undelivered;
 mod usage;
 
 pub use late_commit::LateCommit;
+pub use parked::{Parked, ParkedTransaction, ParkedTransactions};
 pub use refusals::{Refusal, RefusalKind, Refusals, Refused};
 pub use server::{Certificate, FailingTask, NameServerFacts};
 pub use tiered::TieredChange;
@@ -440,18 +442,6 @@ facts! {
         failures: u32,
         /// The client that holds it now.
         holder: Option<String>,
-    }
-
-    /// A topic in which messages wait for an operator.
-    Parked {
-        /// Their number.
-        count: i64,
-        /// The latest one; without an id if it is only in the object store.
-        latest: Message,
-        /// Its id by its position in the commit log.
-        latest_offset_id: String,
-        /// Its age.
-        latest_ago_ms: i64,
     }
 
     /// A broker name whose last process left a name server while it still took messages.

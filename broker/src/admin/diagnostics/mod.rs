@@ -4,6 +4,7 @@
 
 mod forwarding;
 mod machine;
+pub(super) mod parked_transactions;
 mod progress;
 mod reader;
 mod retries;

@@ -10,6 +10,7 @@ use diagnostics::{Message, Messages, OpenTransactions, Parked, Retry};
 use protocol::message::MessageView;
 use protocol::{properties, topic};
 
+use super::parked_transactions;
 use super::reader::{Reader, described};
 use crate::admin::subscriber::open_offsets;
 use crate::config::DelayLevels;
@@ -31,7 +32,7 @@ const TRANSACTIONS_MAX: usize = 500;
 pub(super) fn report(parts: &BrokerParts, reader: &mut Reader<'_>, messages: &mut Messages) {
     let now_ms = parts.runtime.unix_ms();
     messages.transactions = transactions(parts, reader, now_ms);
-    messages.expired_transactions = parked(parts, reader, topic::TRANSACTION_CHECK_MAX_TIME, now_ms);
+    messages.expired_transactions = parked_transactions::summary(parts, reader, now_ms);
     for name in parts.store.topics() {
         if let Some(group) = name.strip_prefix(topic::DLQ_PREFIX)
             && let Some(letters) = parked(parts, reader, &name, now_ms)
@@ -95,9 +96,14 @@ fn as_retry(message: &MessageView<'_>) -> Option<(Retry, String)> {
 }
 
 /// The open messages of a topic with one queue, if it has any.
-fn parked(parts: &BrokerParts, reader: &mut Reader<'_>, name: &str, now_ms: i64) -> Option<Parked> {
+pub(super) fn parked(
+    parts: &BrokerParts,
+    reader: &mut Reader<'_>,
+    name: &str,
+    now_ms: i64,
+) -> Option<Parked> {
     let Range { start: min, end: max } = open_offsets(parts, name, 0);
-    let latest = (min < max).then_some((name, 0, max - 1))?;
+    let last = (min < max).then_some((name, 0, max - 1))?;
     if parts.store.find_queue(name, 0).is_some_and(|queue| signed(queue.min_offset()) >= max) {
         // Diagnostics download no messages. The index of the object has the message's time, but not its id.
         let stored_ms = parts.store.store_time(name, 0, unsigned(max - 1)).ok()??;
@@ -108,12 +114,17 @@ fn parked(parts: &BrokerParts, reader: &mut Reader<'_>, name: &str, now_ms: i64)
             ..Parked::default()
         });
     }
-    reader.read(latest, |message| Parked {
-        count: max - min,
+    reader.read(last, |message| Parked { count: max - min, ..latest(message, now_ms) })
+}
+
+/// Describes the latest of some messages that wait for an operator.
+pub(super) fn latest(message: &MessageView<'_>, now_ms: i64) -> Parked {
+    Parked {
         latest: described(message),
         latest_offset_id: message.offset_message_id().text(),
         latest_ago_ms: now_ms - message.store_timestamp,
-    })
+        ..Parked::default()
+    }
 }
 
 fn transactions(parts: &BrokerParts, reader: &mut Reader<'_>, now_ms: i64) -> Vec<OpenTransactions> {

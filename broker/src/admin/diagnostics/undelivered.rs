@@ -9,7 +9,9 @@ use diagnostics::{GroupLag, GroupsByTopic, Undelivered};
 use protocol::{light, topic};
 use timer::Snapshot;
 
+use super::parked_transactions;
 use super::progress::unconsumed;
+use super::reader::Reader;
 use crate::admin::consumer_offsets::groups_by_topic;
 use crate::admin::lite_lag;
 use crate::admin::message_delays::{count_in_levels, waiting_in_levels};
@@ -48,6 +50,7 @@ fn count(
     let timers_unread = store.max_offset(topic::TIMER, 0).saturating_sub(timers_known_until);
     // A slow sender may still commit after a checker's rollback. An operator who has shortened the checks waits less for that.
     let slow_sender = 2 * parts.config.get().broker.transaction_check_interval.duration();
+    let parked = parked_transactions::summary(parts, &mut Reader::new(parts), now_ms);
     let mut all = Undelivered {
         permission: parts.config.get().broker.broker_permission,
         broadcasting,
@@ -56,7 +59,7 @@ fn count(
         last_due_in_ms: last_due_ms(parts, timers).map(|due_ms| due_ms.saturating_sub(now_ms)),
         transactions: parts.transaction_table.open()
             + parts.transaction_table.rolled_back_within(slow_sender),
-        expired_transactions: messages_in(parts, topic::TRANSACTION_CHECK_MAX_TIME),
+        expired_transactions: parked.map_or(0, |parked| unsigned(parked.count)),
         ..Undelivered::default()
     };
     let lags =

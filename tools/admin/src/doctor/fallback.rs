@@ -328,6 +328,7 @@ async fn parked(server: Server<'_>, topic: &str) -> Option<Parked> {
         latest: described(&latest),
         latest_offset_id: latest.offset_message_id(),
         latest_ago_ms: now_millis() - latest.store_timestamp,
+        is_undecided: false,
     })
 }
 

@@ -4,3 +4,4 @@ mod change_filter;
 mod full_disk;
 mod guarantees;
 mod message_kinds;
+mod parked_transactions;

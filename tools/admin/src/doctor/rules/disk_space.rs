@@ -1,10 +1,11 @@
 //! Rules about disks that fill up, and what frees them.
 
 use diagnostics::{Consumed, Disk, Unread};
-use protocol::topic::{DEAD_LETTERS_GROUP, DLQ_PREFIX};
+use protocol::topic::{DEAD_LETTERS_GROUP, DLQ_PREFIX, TRANSACTION_CHECK_MAX_TIME};
 
 use super::Exam;
 use super::machines::subject;
+use super::messages::advise_deciding;
 use crate::doctor::finding::Severity::{Error, Note, Warning};
 use crate::doctor::finding::{Finding, Subject};
 use crate::doctor::snapshot::{Broker, Process};
@@ -30,16 +31,25 @@ fn dead_letters_of(unread: &Unread) -> Option<&str> {
 }
 
 fn subject_of<'a>(broker: &'a Broker, unread: &'a Unread) -> Subject<'a> {
+    if unread.topic == TRANSACTION_CHECK_MAX_TIME {
+        return Subject::topic(&unread.topic).at(&broker.name);
+    }
     Subject::group(dead_letters_of(unread).unwrap_or(&unread.group)).in_topic(&unread.topic).at(&broker.name)
 }
 
 fn messages_of(unread: &Unread) -> &'static str {
-    if dead_letters_of(unread).is_some() { "open dead letters" } else { "unread messages" }
+    match dead_letters_of(unread) {
+        Some(_) => "open dead letters",
+        None if unread.topic == TRANSACTION_CHECK_MAX_TIME => "parked transactions",
+        None => "unread messages",
+    }
 }
 
 fn advise_reading(finding: &mut Finding, broker: &Broker, unread: &Unread) {
     if let Some(group) = dead_letters_of(unread) {
         finding.advice("resend or dismiss the open dead letters:").mqadmin("deadLetters", &[("-g", &group)]);
+    } else if unread.topic == TRANSACTION_CHECK_MAX_TIME {
+        advise_deciding(finding, broker);
     } else {
         let (address, group) = (quoted(broker.address()), quoted(&unread.group));
         finding

@@ -9,7 +9,7 @@ use protocol::topic;
 
 use super::Exam;
 use crate::doctor::finding::Severity::{Error, Warning};
-use crate::doctor::finding::Subject;
+use crate::doctor::finding::{Finding, Subject};
 use crate::doctor::snapshot::{Broker, Tables};
 use crate::doctor::words::{several, span};
 
@@ -17,7 +17,7 @@ use crate::doctor::words::{several, span};
 const POISON_FAILURES: u32 = 3;
 /// The most poison messages of one group that are reported.
 const POISON_MAX: usize = 3;
-/// Dead letters, expired transactions and late commits are news for so long.
+/// Dead letters, copies of expired transactions and late commits are news for so long.
 const NEWS_MS: i64 = 3_600_000;
 
 pub(super) fn check(exam: &mut Exam<'_>) {
@@ -148,12 +148,26 @@ fn expired_transactions(exam: &mut Exam<'_>, broker: &Broker, parked: &Parked) {
         parked.latest.id
     );
     let subject = Subject::topic(&parked.latest.topic).at(&broker.name);
-    exam.add(Warning.once(parked.latest_ago_ms < NEWS_MS), "expired-transactions", subject, summary)
+    let severity = Warning.once(parked.is_undecided || parked.latest_ago_ms < NEWS_MS);
+    let finding = exam.add(severity, "expired-transactions", subject, summary);
+    if parked.is_undecided {
+        finding
+            .evidence("consumers do not get these messages, and the broker no longer asks their producers");
+        return advise_deciding(finding, broker);
+    }
+    finding
         .advice(format!(
             "fix the producers' transaction checker, and resume the checks of each message in {}:",
             topic::TRANSACTION_CHECK_MAX_TIME
         ))
         .mqadmin("resumeCheckHalfMessage", &[("-i", &parked.latest_offset_id)]);
+}
+
+/// Adds the advice for the parked transactions of a broker name.
+pub(super) fn advise_deciding(finding: &mut Finding, broker: &Broker) {
+    finding
+        .advice("fix the producers' transaction checker, and resume the checks. Add --dryRun to list the transactions, or --dismiss to roll them back:")
+        .mqadmin("resumeCheckHalfMessage --all", &[("-b", &broker.name)]);
 }
 
 /// A former leader still knows the late commits that it has got.

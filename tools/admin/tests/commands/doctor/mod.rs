@@ -12,6 +12,7 @@ mod lite;
 mod logged;
 mod metadata;
 mod migration;
+mod parked_transactions;
 mod refusals;
 mod remoting_clients;
 mod replicas;

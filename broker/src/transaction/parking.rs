@@ -1,0 +1,167 @@
+//! Parks the transactions that have had all their checks. A parked transaction is undecided: its sender or an operator can still end
+//! it, and retention treats its half message as unread (docs/adr/0098).
+//!
+//! Always true: the checks end only after the log has a copy in TRANS_CHECK_MAX_TIME_TOPIC. That copy has the position of its half
+//! message in `preparedTransactionOffset`, unless RocketMQ wrote it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use protocol::body::TopicConfig;
+use protocol::message::{MessageFields, MessageView};
+use protocol::perm;
+use protocol::topic::{TRANSACTION_CHECK_MAX_TIME, TRANSACTION_HALF};
+use store::LocalQueues;
+
+use super::end::Transactions;
+use super::java::is_copy;
+use super::table::{TransactionChange, TransactionTable};
+use crate::error::BrokerError;
+use crate::log::{LogError, on_appended, stamp_now};
+use crate::request::{signed, unsigned};
+use crate::topic::TopicChange;
+
+/// The most parked half messages that are compared with the purges in one step.
+const COMPARED_MAX: usize = 1_000;
+
+/// The work of a leader on parked transactions.
+pub(super) struct Parking {
+    transactions: Arc<Transactions>,
+    copied: Arc<Mutex<Copied>>,
+    /// The number of purges that the log has had.
+    purges: u64,
+    /// The parked half messages before this offset were compared with these purges.
+    compared_until: u64,
+}
+
+/// Half messages by the log's response to their copies.
+#[derive(Debug, Default)]
+struct Copied {
+    stored: Vec<u64>,
+    refused: Vec<u64>,
+}
+
+impl Parking {
+    pub(super) fn new(transactions: &Arc<Transactions>) -> Self {
+        Self { transactions: Arc::clone(transactions), copied: Arc::default(), purges: 0, compared_until: 0 }
+    }
+
+    /// Copies a half message to the topic where RocketMQ's tools look for it.
+    pub(super) fn begin(&self, record: &[u8], offset: u64) -> Result<(), BrokerError> {
+        let transactions = &self.transactions;
+        transactions.table.activity.note();
+        if transactions.topics.get(TRANSACTION_CHECK_MAX_TIME).is_none() {
+            self.copied.lock().refused.push(offset);
+            self.create_topic();
+            return Ok(());
+        }
+        let copied = Arc::clone(&self.copied);
+        let done = on_appended(move |outcome| {
+            let mut copied = copied.lock();
+            if outcome.is_ok() { copied.stored.push(offset) } else { copied.refused.push(offset) }
+        });
+        let half = MessageView::parse(record)?;
+        let properties = half.all_properties();
+        let copy = MessageFields {
+            prepared_transaction_offset: signed(half.physical_offset),
+            ..transactions.writer.copy_of(&half, &properties, TRANSACTION_CHECK_MAX_TIME, 0)
+        };
+        transactions.writer.append_message(&copy, false, done)
+    }
+
+    fn create_topic(&self) {
+        let writer = &self.transactions.writer;
+        let configs = vec![TopicConfig::new(TRANSACTION_CHECK_MAX_TIME, 1, 1, perm::READ | perm::WRITE)];
+        let limit = Some(self.transactions.topics.limit());
+        let change = TopicChange::Create { configs, stamp: stamp_now(&*writer.log, &writer.runtime), limit };
+        writer.log.propose(&[change.into()], Box::new(|_| {}));
+    }
+
+    /// Ends the checks of the half messages whose copies are in the log. Returns those that the log has refused to park.
+    pub(super) fn finish(&self) -> Vec<u64> {
+        let Copied { stored, refused } = std::mem::take(&mut *self.copied.lock());
+        if stored.is_empty() {
+            return refused;
+        }
+        let transactions = &self.transactions;
+        tracing::warn!(
+            transactions = stored.len(),
+            first = stored.iter().min(),
+            "transactions exceeded transactionCheckMax; moved to TRANS_CHECK_MAX_TIME_TOPIC. Decide or dismiss them with mqadmin \
+             resumeCheckHalfMessage"
+        );
+        transactions.counters.expired.fetch_add(stored.len() as u64, Relaxed);
+        let (change, copied) =
+            (TransactionChange::GiveUp { halves: stored.clone() }, Arc::clone(&self.copied));
+        let done = Box::new(move |outcome: Result<(), LogError>| {
+            if outcome.is_err() {
+                copied.lock().refused.extend(stored);
+            }
+        });
+        transactions.writer.log.propose(&[change.into()], done);
+        refused
+    }
+
+    /// Ends some parked transactions of deleted topics. No check finds them, so they would keep the log from expiring.
+    pub(super) fn discard_purged(&mut self) -> Result<(), BrokerError> {
+        let Transactions { table, writer, .. } = &*self.transactions;
+        let purges = writer.purges.count();
+        if purges == 0 {
+            return Ok(());
+        }
+        if std::mem::replace(&mut self.purges, purges) != purges {
+            self.compared_until = 0;
+        }
+        for half in table.parked_from(self.compared_until, COMPARED_MAX) {
+            let record = writer.store.message_in_queue(TRANSACTION_HALF, 0, half)?;
+            if record.is_some_and(|record| writer.purges.covers(&record)) {
+                self.transactions.discard(half)?;
+            }
+            self.compared_until = half + 1;
+        }
+        Ok(())
+    }
+}
+
+impl TransactionTable {
+    /// The number of parked transactions, and the half message of the last one.
+    pub(crate) fn parked(&self) -> Option<(u64, u64)> {
+        let halves = &self.current().halves;
+        Some((halves.counts().1, halves.last_parked()?))
+    }
+
+    /// The first parked half messages from `offset` on.
+    pub(crate) fn parked_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
+        self.current().halves.parked_from(offset, count_max)
+    }
+
+    /// The first open or parked half messages from `offset` on.
+    pub(crate) fn undecided_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
+        let mut halves = [self.open_from(offset, count_max), self.parked_from(offset, count_max)].concat();
+        halves.sort_unstable();
+        halves.truncate(count_max);
+        halves
+    }
+
+    /// The position of the first parked half message that the log still has.
+    pub(crate) fn first_parked_position(&self, log: &dyn LocalQueues) -> Option<u64> {
+        self.parked()?;
+        let min = self.store()?.min_offset(TRANSACTION_HALF, 0);
+        Some(log.position_from(TRANSACTION_HALF, 0, *self.parked_from(min, 1).first()?))
+    }
+
+    /// The half message of a copy in TRANS_CHECK_MAX_TIME_TOPIC, unless it is deleted or RocketMQ has ended it.
+    pub(super) fn half_of_copy(&self, copy: &MessageView<'_>) -> Option<u64> {
+        if is_copy(copy) { None } else { self.half_at(unsigned(copy.prepared_transaction_offset)) }
+    }
+
+    /// Parks the half message whose copy is at this position. A slave gets no changes of this table, so it goes by the copies.
+    pub(super) fn follow_copy(&self, position: u64) {
+        let record = self.message_at(position);
+        let copy = record.as_deref().and_then(|record| MessageView::parse(record).ok());
+        if let Some(half) = copy.and_then(|copy| self.half_of_copy(&copy)) {
+            self.with_halves(|halves| halves.give_up(half));
+        }
+    }
+}
