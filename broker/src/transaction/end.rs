@@ -15,9 +15,10 @@ use store::{Admission, KeyQuery, PutResult, PutStatus};
 
 use super::java::{identity, is_copy};
 use super::late_commits::LateCommits;
+use super::life::EndedBy;
 use super::moves::Copies;
-use super::stand_ins::StandIns;
-use super::table::{EndedBy, Outcome, TransactionTable};
+use super::stand_ins::Heard;
+use super::table::{Outcome, TransactionTable};
 use super::{named_half, op_message};
 use crate::error::BrokerError;
 use crate::log::{LogError, OnAppended, on_appended_or_late};
@@ -72,14 +73,8 @@ pub(crate) struct Transactions {
     pub(crate) window: Arc<DedupWindow>,
     pub(super) workers: Arc<Pool>,
     pub(crate) counters: TransactionCounters,
-    /// Committed half messages that are not yet listed for a Java broker. A group's log, which only our brokers read, needs no
-    /// list.
-    pub(super) unlisted: parking_lot::Mutex<Vec<u64>>,
-    /// Where half messages have moved to.
+    /// Where half messages have moved to. This index is filled from the disk, so it has a lock of its own.
     pub(super) copies: parking_lot::Mutex<Copies>,
-    pub(super) stand_ins: parking_lot::Mutex<StandIns>,
-    /// Half messages whose checks an operator resumed.
-    pub(super) resumed: parking_lot::Mutex<Vec<u64>>,
     pub(crate) late_commits: LateCommits,
 }
 
@@ -90,21 +85,9 @@ impl Transactions {
         topics: Arc<TopicTable>,
         workers: Arc<Pool>,
     ) -> Self {
-        let (counters, unlisted, copies, stand_ins, resumed, late_commits) = Default::default();
+        let (counters, copies, late_commits) = Default::default();
         let window = Arc::new(DedupWindow::new(Arc::clone(&writer.store), Arc::clone(&writer.purges)));
-        Self {
-            table,
-            writer,
-            topics,
-            window,
-            workers,
-            counters,
-            unlisted,
-            copies,
-            stand_ins,
-            resumed,
-            late_commits,
-        }
+        Self { table, writer, topics, window, workers, counters, copies, late_commits }
     }
 
     /// Ends a transaction. Reads the half message on this thread if it is probably in memory, otherwise on a worker thread.
@@ -163,8 +146,7 @@ impl Transactions {
             return done(Err(error));
         }
         let decision = if self.writer.purges.covers(record) { Decision::Rollback } else { request.decision };
-        if decision == Decision::Rollback && self.is_of_stand_in(request, record, offset) {
-            self.stand_ins.lock().denied.insert(offset);
+        if decision == Decision::Rollback && self.note_stand_in_rollback(request, record, offset) {
             return done(Ok(decision));
         }
         let (there, again) = (Arc::clone(self), Arc::clone(request));
@@ -188,11 +170,12 @@ impl Transactions {
         self.write_outcome(record, offset, decision, answers_check, commit);
     }
 
-    /// Whether a request may come from the stand-in that was asked beside the sender of this half message.
-    fn is_of_stand_in(&self, request: &EndTransaction, record: &[u8], offset: u64) -> bool {
+    /// Records a rollback if it may come from the stand-in that was asked beside the sender, and returns whether it does.
+    fn note_stand_in_rollback(&self, request: &EndTransaction, record: &[u8], offset: u64) -> bool {
         let Some(checker) = request.checker else { return false };
         let is_sender = |half| Origin::of_half(&half).closeness(&checker) >= Closeness::SameConnection;
-        self.stand_ins.lock().asked.contains(offset) && !MessageView::parse(record).is_ok_and(is_sender)
+        !MessageView::parse(record).is_ok_and(is_sender)
+            && self.table.current().hear(offset, Heard::deny) == Some(true)
     }
 
     /// Searches the dedup window on a worker thread, because a network thread must not wait for the disk, and then commits.
@@ -354,7 +337,7 @@ impl Transactions {
             Decision::Commit => {
                 self.counters.committed.fetch_add(1, Relaxed);
                 if !self.writer.log.has_peers() {
-                    self.unlisted.lock().push(offset);
+                    self.table.current().unlisted.push(offset);
                 }
             }
             Decision::Rollback => drop(self.counters.rolled_back.fetch_add(1, Relaxed)),

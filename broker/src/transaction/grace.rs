@@ -1,12 +1,10 @@
 //! The transactions that a checker has just rolled back. A checker that finds no order cannot tell a failed local transaction from a
 //! slow one, so the sender's own commit still delivers the message for a while (docs/adr/0098).
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use protocol::message::MessageView;
 use protocol::topic::TRANSACTION_OP_HALF;
-use roaring::RoaringTreemap;
 use store::{MessageStore, StoreError};
 
 use super::op_message;
@@ -15,35 +13,6 @@ use super::table::TransactionTable;
 
 /// How long after a checker's rollback the sender can still commit.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
-
-/// The half messages in their grace period, by their offset in the half queue.
-#[derive(Debug, Default)]
-pub(super) struct Grace {
-    pub(super) halves: RoaringTreemap,
-    /// When each period ends, in the order of the log.
-    ends: VecDeque<(Instant, u64)>,
-}
-
-impl Grace {
-    /// Follows an outcome of a half message. Only a checker's rollback leaves time, and any other outcome ends the period.
-    pub(super) fn follow(&mut self, half: u64, end: Option<Instant>) {
-        match end {
-            Some(end) => {
-                self.halves.insert(half);
-                self.ends.push_back((end, half));
-            }
-            None => _ = self.halves.remove(half),
-        }
-    }
-
-    /// Makes the rollbacks final whose periods are over. The clock is read only while there is a period.
-    pub(super) fn expire(&mut self, now: impl Fn() -> Instant) {
-        while let Some(&(_, half)) = self.ends.front().filter(|(end, _)| *end <= now()) {
-            self.halves.remove(half);
-            self.ends.pop_front();
-        }
-    }
-}
 
 impl TransactionTable {
     /// The end of the grace period, if this record of the op topic is a checker's rollback that is not final yet.
@@ -59,11 +28,11 @@ impl TransactionTable {
     /// The number of transactions that a checker has rolled back within this time, and that their senders can still end.
     pub(crate) fn rolled_back_within(&self, time: Duration) -> u64 {
         let beyond = self.now() + GRACE_PERIOD.saturating_sub(time);
-        let Grace { halves, ends } = &self.current().grace;
-        ends.iter().filter(|(end, half)| *end > beyond && halves.contains(*half)).count() as u64
+        self.current().revocable_beyond(beyond) as u64
     }
 
-    /// Reads the grace periods from the log of a store that was just opened, from the first rollback that is not final.
+    /// Reads the grace periods from the log of a store that was just opened, from the first rollback that is not final. No file or
+    /// snapshot has them.
     pub(super) fn load_grace(&self, store: &MessageStore) -> Result<(), StoreError> {
         let Some(queue) = store.find_queue(TRANSACTION_OP_HALF, 0) else { return Ok(()) };
         let mut first = None;
@@ -74,17 +43,19 @@ impl TransactionTable {
             first = self.grace_end(&recent).map(|_| recent.physical_offset).or(first);
         }
         let Some(first) = first else { return Ok(()) };
-        let mut grace = Grace::default();
+        let mut ends = Vec::new();
         store.messages_since(first, &mut |record| {
             let Ok(message) = MessageView::parse(record) else { return };
             if message.topic == TRANSACTION_OP_HALF {
                 let ended = op_message::ended(store, &message);
-                ended.into_iter().for_each(|half| grace.follow(half, self.grace_end(&message)));
+                ends.extend(ended.into_iter().map(|half| (half, self.grace_end(&message))));
             } else if let Some(half) = message.committed_half().and_then(|position| self.half_at(position)) {
-                grace.follow(half, None);
+                ends.push((half, None));
             }
         })?;
-        self.current().grace = grace;
+        // Only a complete read shows that no commit has followed a rollback.
+        let mut lives = self.current();
+        ends.into_iter().for_each(|(half, end)| lives.set_revocable(half, end));
         Ok(())
     }
 }

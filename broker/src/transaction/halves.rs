@@ -178,7 +178,7 @@ impl Halves {
 }
 
 /// The first offset of a set from `offset` on.
-pub(super) fn first_from(set: &RoaringTreemap, offset: u64) -> Option<u64> {
+fn first_from(set: &RoaringTreemap, offset: u64) -> Option<u64> {
     all_from(set, offset).next()
 }
 

@@ -59,7 +59,7 @@ pub(super) fn note_offsets(transactions: &Transactions, offsets: &OffsetTable) {
 
 /// Lists the half messages that were committed since the last list.
 pub(super) fn list_committed(transactions: &Arc<Transactions>, bytes_max: usize) {
-    let mut committed = std::mem::take(&mut *transactions.unlisted.lock()).into_iter().peekable();
+    let mut committed = std::mem::take(&mut transactions.table.current().unlisted).into_iter().peekable();
     while committed.peek().is_some() {
         let (mut body, mut listed) = (String::new(), Vec::new());
         while body.len() + 21 <= bytes_max.max(21)
@@ -71,7 +71,7 @@ pub(super) fn list_committed(transactions: &Arc<Transactions>, bytes_max: usize)
         let there = Arc::clone(transactions);
         let done = on_appended(move |outcome| {
             if outcome.is_err() {
-                there.unlisted.lock().append(&mut listed);
+                there.table.current().unlisted.append(&mut listed);
             }
         });
         let fields = op_message::fields(&transactions.writer, &body);

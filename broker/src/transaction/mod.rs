@@ -1,9 +1,9 @@
 //! Transactional messages: a producer sends a half message, does its own work, and then commits the message or rolls it back. The
 //! broker checks back with producers that do neither.
 //!
-//! `message` stores a half message in RMQ_SYS_TRANS_HALF_TOPIC. `end` ends a transaction for any protocol,
-//! `table` follows the log and knows the open ones, `service` checks back with their producers, `parking` keeps
-//! those that stay undecided, and `moves` takes the open ones out of retention's way.
+//! `life` has the states of a transaction, and `table` changes them as it follows the log. `message` stores a half message in
+//! RMQ_SYS_TRANS_HALF_TOPIC, and `end` ends its transaction for any protocol. `service` checks back with producers, `parking` keeps
+//! the transactions that stay undecided, and `moves` takes the open ones out of retention's way.
 
 mod backlog;
 mod catch_up;
@@ -15,6 +15,7 @@ mod halves;
 mod java;
 mod kept_checks;
 mod late_commits;
+mod life;
 mod moves;
 mod named_half;
 mod op_message;

@@ -161,7 +161,7 @@ impl TransactionTable {
         let record = self.message_at(position);
         let copy = record.as_deref().and_then(|record| MessageView::parse(record).ok());
         if let Some(half) = copy.and_then(|copy| self.half_of_copy(&copy)) {
-            self.with_halves(|halves| halves.give_up(half));
+            self.park(half);
         }
     }
 }

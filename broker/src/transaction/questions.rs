@@ -22,7 +22,6 @@ use super::backlog::Backlog;
 use super::end::{Transactions, destination};
 use super::kept_checks::{Addressee, KeptChecks, Offer};
 use super::rounds::Due;
-use super::stand_ins::StandIns;
 use crate::client::{CLIENT_INNER_PRODUCER, Client, Clients};
 use crate::error::BrokerError;
 use crate::message::{ClientHash, Closeness, Origin};
@@ -83,15 +82,16 @@ impl Questions {
         let (closest, others) =
             producers.into_iter().partition(|producer| best.is_none_or(|best| closeness(producer) == best));
         let first = in_turn(closest, due);
-        let mut stand_ins = self.transactions.stand_ins.lock();
-        let needs_stand_in = first.as_ref().is_some_and(|first| {
-            closeness(first) >= Closeness::SameConnection && stand_ins.is_needed(due, first.is_stalled)
+        let asked_sender = first.as_ref().filter(|first| closeness(first) >= Closeness::SameConnection);
+        let stand_in = in_turn(others, due);
+        let needs_stand_in = self.transactions.table.current().hear(due.half, |heard| {
+            let is_needed =
+                asked_sender.is_some_and(|sender| heard.needs_stand_in(due.asked, sender.is_stalled));
+            heard.check(is_needed && stand_in.is_some());
+            is_needed
         });
-        stand_ins.unknown.remove(due.half);
-        stand_ins.asked.remove(due.half);
         let mut kept = self.kept.lock();
-        if let Some(stand_in) = in_turn(others, due).filter(|_| needs_stand_in) {
-            stand_ins.asked.insert(due.half);
+        if let Some(stand_in) = stand_in.filter(|_| needs_stand_in == Some(true)) {
             kept.keep(Addressee::new(group, Some(stand_in.origin)), stand_in.here, due);
         }
         // Without a producer, the first one that connects to a follower gets the check.
@@ -253,7 +253,7 @@ impl Questions {
     pub(super) fn forget(&self) {
         *self.kept.lock() = KeptChecks::default();
         self.sent.lock().clear();
-        *self.transactions.stand_ins.lock() = StandIns::default();
+        self.transactions.table.current().forget_heard();
     }
 }
 

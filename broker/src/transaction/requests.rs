@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use super::end::{Decision, EndTransaction, Transactions};
 use super::kept_checks::Offer;
 use super::questions::Questions;
+use super::stand_ins::Heard;
 use super::table::TransactionChange;
 use crate::error::BrokerError;
 use crate::log::{LogError, change, outcome_of};
@@ -79,8 +80,8 @@ fn end_within(questions: &Arc<Questions>, request: Request, reply: Reply, waits:
         sys_flag::TRANSACTION_ROLLBACK => Decision::Rollback,
         // The producer does not know the outcome yet, and is asked again.
         _ => {
-            if checker.is_some() && questions.transactions.table.is_open(half) {
-                questions.transactions.stand_ins.lock().unknown.insert(half);
+            if checker.is_some() {
+                questions.transactions.table.current().hear(half, Heard::unknown);
             }
             return reply.answer(Ok(success()));
         }
@@ -119,7 +120,7 @@ fn take_checks(questions: &Arc<Questions>, request: &Request) -> Answer {
     Ok(success().with_body(questions.take_for(request.caller.number(), &offers)?.freeze()))
 }
 
-/// RESUME_CHECK_HALF_MESSAGE: resumes the checks of a transaction that was given up. The message may be the half message
+/// RESUME_CHECK_HALF_MESSAGE: resumes the checks of a parked transaction. The message may be the half message
 /// itself or its copy in TRANS_CHECK_MAX_TIME_TOPIC.
 async fn resume(questions: Arc<Questions>, request: Request) -> Answer {
     let header: ResumeCheckHalfMessageRequestHeader = request.header()?;
@@ -152,7 +153,7 @@ async fn resume(questions: Arc<Questions>, request: Request) -> Answer {
         return Err(BrokerError::TransactionWrong { what: "this transaction has ended" });
     }
     change(&*transactions.writer.log, &[TransactionChange::Resume { half }.into()]).await?;
-    transactions.resumed.lock().push(half);
+    transactions.table.current().resumed.push(half);
     transactions.table.activity.note();
     Ok(success())
 }

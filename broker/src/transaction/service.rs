@@ -255,7 +255,8 @@ impl Checks {
     }
 
     fn take_resumed(&mut self, now: Instant) {
-        for half in std::mem::take(&mut *self.transactions.resumed.lock()) {
+        let resumed = std::mem::take(&mut self.transactions.table.current().resumed);
+        for half in resumed {
             self.rounds.add(Due { half, asked: 0 }, now);
         }
     }
@@ -314,8 +315,6 @@ impl Checks {
             } else if table.is_open(due.half) {
                 // An outcome is on its way and may fail, so the check is only postponed.
                 self.rounds.add(due, now + RETRY);
-            } else {
-                self.transactions.stand_ins.lock().forget(due.half);
             }
         }
         if let Some(error) = last_error {
@@ -334,7 +333,6 @@ impl Checks {
             return Ok(());
         }
         if due.asked >= config.broker.transaction_check_max {
-            transactions.stand_ins.lock().forget(due.half);
             return self.parking.begin(&record, due.half);
         }
         let interval = config.broker.transaction_check_interval.duration();

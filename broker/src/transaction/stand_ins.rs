@@ -1,34 +1,41 @@
 //! When another producer is asked beside a sender whose checker may be stuck or broken (docs/adr/0098). Pure.
 
-use roaring::RoaringTreemap;
-
-use super::rounds::Due;
-
 /// The checks that a sender gets alone while it answers "unknown", as Java's client also does if the checker throws.
 const LEFT_TO_SENDER: u32 = 3;
 
-/// What this leader has heard. Each set has the offsets of half messages in the half queue.
-#[derive(Debug, Default)]
-pub(super) struct StandIns {
+/// What this leader has heard about an open transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Heard {
     /// The last check was answered with "unknown".
-    pub(super) unknown: RoaringTreemap,
+    is_unknown: bool,
     /// A stand-in was asked with the last check.
-    pub(super) asked: RoaringTreemap,
+    has_stand_in: bool,
     /// A stand-in has answered with a rollback. It may belong to another service, so the sender decides alone.
-    pub(super) denied: RoaringTreemap,
+    is_denied: bool,
 }
 
-impl StandIns {
-    /// Whether this check also goes to a stand-in.
-    pub(super) fn is_needed(&self, Due { half, asked }: Due, is_sender_stalled: bool) -> bool {
-        let alone = if self.unknown.contains(half) { LEFT_TO_SENDER } else { 1 };
-        (asked >= alone || is_sender_stalled) && !self.denied.contains(half)
+impl Heard {
+    pub(super) const NOTHING: Self = Self { is_unknown: false, has_stand_in: false, is_denied: false };
+
+    /// Whether the check after `asked` earlier ones also goes to a stand-in.
+    pub(super) fn needs_stand_in(self, asked: u32, is_sender_stalled: bool) -> bool {
+        let alone = if self.is_unknown { LEFT_TO_SENDER } else { 1 };
+        (asked >= alone || is_sender_stalled) && !self.is_denied
     }
 
-    /// Forgets a half message whose checks have ended.
-    pub(super) fn forget(&mut self, half: u64) {
-        for halves in [&mut self.unknown, &mut self.asked, &mut self.denied] {
-            halves.remove(half);
-        }
+    /// Records that the next check begins.
+    pub(super) fn check(&mut self, has_stand_in: bool) {
+        *self = Self { is_unknown: false, has_stand_in, ..*self };
+    }
+
+    /// Records the answer "unknown".
+    pub(super) fn unknown(&mut self) {
+        self.is_unknown = true;
+    }
+
+    /// Records the rollback of a checker that is not the sender, and returns whether that may be a stand-in.
+    pub(super) fn deny(&mut self) -> bool {
+        self.is_denied |= self.has_stand_in;
+        self.has_stand_in
     }
 }

@@ -5,7 +5,6 @@
 //! is decided. The leader also remembers the outcomes that are on their way to the log. Always true: at most one outcome of a half
 //! message gets into the log, except that the sender's own may follow a checker's rollback within the grace period.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -18,8 +17,8 @@ use runtime::{Activity, Runtime};
 use serde::{Deserialize, Serialize};
 use store::{Arrival, ConsumeQueue, MessageStore};
 
-use super::grace::Grace;
-use super::halves::{Halves, first_from};
+use super::halves::Halves;
+use super::life::{EndedBy, Life, Lives, OnEnded, Requests};
 use super::op_message;
 use super::table_file::{Saved, Version};
 use crate::clock_advance::ClockAdvance;
@@ -35,13 +34,10 @@ const WAITING_MAX: usize = 64;
 /// snapshots must be equal on all replicas. Earlier releases take this for a position, and read the log from the first open half message.
 const IN_STEP: u64 = 1;
 
-/// Receives the outcome of a request to end a transaction. Called on a thread of the log, so it must not block.
-pub(super) type OnEnded = Box<dyn FnOnce(Result<EndedBy, BrokerError>) + Send>;
-
 /// The changes that the log carries besides messages.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum TransactionChange {
-    /// Ends the checks of these half messages: their producers were asked often enough.
+    /// Parks these half messages: their producers were asked often enough.
     GiveUp { halves: Vec<u64> },
     /// The log has deleted the half messages before this offset.
     Forget { before: u64 },
@@ -60,7 +56,7 @@ impl From<TransactionChange> for Change {
 /// The transactions of one broker.
 #[derive(Debug, Default)]
 pub struct TransactionTable {
-    state: Mutex<State>,
+    lives: Mutex<Lives>,
     /// Finds half messages by their positions in the log. The store owns the table through its hooks.
     store: RwLock<Weak<MessageStore>>,
     /// Everything before this position of the log is in the table.
@@ -76,51 +72,6 @@ pub struct TransactionTable {
     advance: ClockAdvance,
 }
 
-#[derive(Default)]
-pub(super) struct State {
-    pub(super) halves: Halves,
-    /// No file or snapshot has it: a start reads it from the end of the log.
-    pub(super) grace: Grace,
-    /// No message after this position of the log has changed the table.
-    relevant_until: u64,
-    /// Outcomes on their way to the log, by half message.
-    ending: HashMap<u64, Ending>,
-}
-
-impl State {
-    fn may_end(&self, offset: u64, answers_check: bool) -> bool {
-        self.halves.is_undecided(offset) || (!answers_check && self.grace.halves.contains(offset))
-    }
-}
-
-impl std::fmt::Debug for State {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("State")
-            .field("halves", &self.halves.counts())
-            .field("ending", &self.ending.len())
-            .finish()
-    }
-}
-
-/// An outcome on its way to the log.
-#[derive(Default)]
-struct Ending {
-    /// The request that has begun it, until the log answers.
-    first: Option<OnEnded>,
-    /// The later requests that wait for it.
-    waiting: Vec<OnEnded>,
-    /// Whether the log could not say if it has the outcome.
-    is_unknown: bool,
-    answers_check: bool,
-}
-
-/// Which request has ended a transaction, for the one that gets this as its answer.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum EndedBy {
-    This,
-    Another,
-}
-
 impl TransactionTable {
     pub(crate) fn new(runtime: Runtime, advance: ClockAdvance) -> Self {
         Self { runtime, advance, ..Self::default() }
@@ -131,11 +82,11 @@ impl TransactionTable {
         self.runtime.now() + self.advance.duration()
     }
 
-    /// The state without the grace periods that are over.
-    pub(super) fn current(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock();
-        state.grace.expire(|| self.now());
-        state
+    /// The transactions, after the rollbacks whose grace periods are over have become final. Only such a period reads the clock.
+    pub(super) fn current(&self) -> MutexGuard<'_, Lives> {
+        let mut lives = self.lives.lock();
+        lives.make_final(|until| until <= self.now());
+        lives
     }
 
     /// Follows a message that became visible. Most do not concern transactions.
@@ -144,7 +95,7 @@ impl TransactionTable {
         let name = &**arrival.queue.topic();
         // The names of both topics begin like this; few others do.
         if arrival.committed_half.is_some() || name.starts_with("RMQ_SYS_TRANS_") {
-            self.state.lock().relevant_until = end;
+            self.lives.lock().relevant_until = end;
             self.follow(arrival, name);
         }
         // Last, so that a reader of `followed` finds everything before it in the table.
@@ -170,12 +121,12 @@ impl TransactionTable {
     }
 
     fn half_arrived(&self, queue: &ConsumeQueue, offset: u64) {
-        let mut state = self.state.lock();
-        if offset > state.halves.next() {
+        let mut lives = self.lives.lock();
+        if offset > lives.halves.next() {
             // A copy of a log may begin anywhere.
-            state.halves.forget_before(queue.min_offset().min(offset));
+            lives.forget_before(queue.min_offset().min(offset));
         }
-        state.halves.arrived(offset);
+        lives.halves.arrived(offset);
         self.activity.note();
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
@@ -200,7 +151,7 @@ impl TransactionTable {
         let named = self.message_at(position).filter(|_| is_expired).and_then(|record| {
             MessageView::parse(&record).ok()?.property(names::TRANSACTION_PREPARED_QUEUE_OFFSET)?.parse().ok()
         });
-        if let Some(offset) = named.filter(|offset| *offset < self.state.lock().halves.next()) {
+        if let Some(offset) = named.filter(|offset| *offset < self.lives.lock().halves.next()) {
             self.ended(offset);
         }
     }
@@ -211,15 +162,19 @@ impl TransactionTable {
     }
 
     fn ended_until(&self, offset: u64, grace_end: Option<Instant>) {
-        let waiting = {
-            let mut state = self.current();
-            state.halves.ended(offset);
-            state.grace.follow(offset, grace_end);
-            self.changes.fetch_add(1, Ordering::Relaxed);
-            let is_unknown = state.ending.get(&offset).is_some_and(|ending| ending.is_unknown);
-            if is_unknown { state.ending.remove(&offset) } else { None }
-        };
-        answer_all(waiting.into_iter().flat_map(|ending| ending.waiting), &Ok(EndedBy::Another));
+        let mut lives = self.current();
+        lives.ended(offset, grace_end);
+        self.changes.fetch_add(1, Ordering::Relaxed);
+        let waiting =
+            if lives.unknown().contains(&offset) { lives.stop_ending(offset).waiting } else { Vec::new() };
+        drop(lives);
+        answer_all(waiting, &Ok(EndedBy::Another));
+    }
+
+    /// Parks a transaction without a change in the log.
+    pub(super) fn park(&self, offset: u64) {
+        self.lives.lock().park(offset);
+        self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The offset of the half message at a position of the log.
@@ -241,48 +196,47 @@ impl TransactionTable {
     /// Begins to end a transaction, and returns whether this request is the first. That one puts the outcome into the log and
     /// calls `end`, which answers all requests.
     pub(super) fn begin(&self, offset: u64, answers_check: bool, done: OnEnded) -> bool {
-        let mut state = self.current();
-        let may_end = state.may_end(offset, answers_check);
-        let answer = match state.ending.get_mut(&offset) {
-            Some(ending) if ending.waiting.len() < WAITING_MAX => {
-                ending.waiting.push(done);
+        let mut lives = self.current();
+        let may_end = lives.may_end(offset, answers_check);
+        let answer = match lives.requests(offset) {
+            Some(requests) if requests.waiting.len() < WAITING_MAX => {
+                requests.waiting.push(done);
                 return planted(Bug::CommitTwice);
             }
             Some(_) => Err(LogError::Busy.into()),
             None if may_end => {
-                state.ending.insert(offset, Ending { first: Some(done), answers_check, ..Ending::default() });
+                lives
+                    .begin_ending(offset, Requests { first: Some(done), answers_check, waiting: Vec::new() });
                 return true;
             }
             None => Ok(EndedBy::Another),
         };
-        drop(state);
+        drop(lives);
         done(answer);
         false
     }
 
     /// Takes the log's answer for an outcome.
     pub(super) fn end(&self, offset: u64, outcome: Outcome, answer: &Result<(), BrokerError>) {
-        let mut state = self.state.lock();
-        let Ending { first, waiting, answers_check, .. } = state.ending.remove(&offset).unwrap_or_default();
+        let mut lives = self.lives.lock();
+        let Requests { first, waiting, answers_check } = lives.stop_ending(offset);
         // Otherwise the table already has the outcome from the log.
         if outcome == Outcome::Kept && planted(Bug::TransactionsUnfollowed) {
-            state.halves.ended(offset);
+            lives.halves.ended(offset);
         }
         // The outcome may have appeared in the log meanwhile.
-        let is_unknown = outcome == Outcome::Unknown && state.may_end(offset, answers_check);
-        if is_unknown {
-            state.ending.insert(offset, Ending { is_unknown, answers_check, ..Ending::default() });
+        if outcome == Outcome::Unknown && lives.may_end(offset, answers_check) {
+            lives.begin_unknown(offset, answers_check);
             self.activity.note();
         }
-        drop(state);
+        drop(lives);
         answer_all(first, &answer.clone().map(|()| EndedBy::This));
         answer_all(waiting, &answer.clone().map(|()| EndedBy::Another));
     }
 
     /// The outcomes of which the log could not say whether it has them.
     pub(super) fn unknown(&self) -> Vec<u64> {
-        let state = self.state.lock();
-        state.ending.iter().filter(|(_, ending)| ending.is_unknown).map(|(offset, _)| *offset).collect()
+        self.lives.lock().unknown().iter().copied().collect()
     }
 
     /// Drops these unknown outcomes. A fence has passed since, so everything before it is in force: outcomes that are still
@@ -299,43 +253,41 @@ impl TransactionTable {
     }
 
     fn forget_unknown(&self, is_meant: impl Fn(u64) -> bool) -> Vec<OnEnded> {
-        let mut state = self.state.lock();
-        let forgotten = state.ending.extract_if(|offset, ending| ending.is_unknown && is_meant(*offset));
-        forgotten.flat_map(|(_, ending)| ending.waiting).collect()
+        let mut lives = self.lives.lock();
+        let meant = Vec::from_iter(lives.unknown().iter().copied().filter(|offset| is_meant(*offset)));
+        meant.into_iter().flat_map(|offset| lives.stop_ending(offset).waiting).collect()
     }
 
     /// The first open half messages from `offset` on.
     pub(crate) fn open_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
-        self.state.lock().halves.open_from(offset, count_max)
+        self.lives.lock().halves.open_from(offset, count_max)
     }
 
     /// The first half message from `offset` on that is open, in its grace period, or not known yet.
     pub(super) fn first_needed_from(&self, offset: u64) -> u64 {
-        let State { halves, grace, .. } = &*self.current();
-        let first = halves.open_from(offset, 1).into_iter().chain(first_from(&grace.halves, offset)).min();
-        first.unwrap_or_else(|| halves.next().max(offset))
+        let lives = self.current();
+        let first = lives.first_revocable_or(offset, lives.halves.open_from(offset, 1).pop());
+        first.unwrap_or_else(|| lives.halves.next().max(offset))
     }
 
     /// Like `begin`, for a half message that moves or is discarded; false unless it is open or parked, and no outcome is on its way.
     pub(super) fn begin_move(&self, offset: u64) -> bool {
-        let mut state = self.state.lock();
-        let is_known = state.halves.is_open(offset) || state.halves.is_parked(offset);
-        let is_free = is_known && !state.ending.contains_key(&offset);
+        let mut lives = self.lives.lock();
+        let is_free = matches!(lives.of(offset), Life::Open(_) | Life::Parked);
         if is_free {
-            state.ending.insert(offset, Ending::default());
+            lives.begin_ending(offset, Requests::default());
         }
         is_free
     }
 
     /// Whether to check back about this half message.
     pub(super) fn is_asked_about(&self, offset: u64) -> bool {
-        let state = self.state.lock();
-        state.halves.is_open(offset) && !state.ending.contains_key(&offset)
+        matches!(self.lives.lock().of(offset), Life::Open(_))
     }
 
-    /// Whether it is neither ended nor given up.
+    /// Whether it is neither ended nor parked.
     pub(crate) fn is_open(&self, offset: u64) -> bool {
-        self.state.lock().halves.is_open(offset)
+        self.lives.lock().halves.is_open(offset)
     }
 
     /// Whether a checker, or else its sender, can still end it.
@@ -345,13 +297,13 @@ impl TransactionTable {
 
     /// Whether it has no outcome.
     pub(crate) fn is_undecided(&self, offset: u64) -> bool {
-        self.state.lock().halves.is_undecided(offset)
+        self.lives.lock().halves.is_undecided(offset)
     }
 
     /// The first half message from `offset` on that its sender can still end.
     pub(super) fn first_undecided(&self, offset: u64) -> Option<u64> {
-        let State { halves, grace, .. } = &*self.current();
-        halves.first_undecided(offset).into_iter().chain(first_from(&grace.halves, offset)).min()
+        let lives = self.current();
+        lives.first_revocable_or(offset, lives.halves.first_undecided(offset))
     }
 
     /// Whether a Java broker may have written a newer copy of the half message that a producer names.
@@ -361,19 +313,19 @@ impl TransactionTable {
 
     /// The number of open transactions.
     pub fn open(&self) -> u64 {
-        self.state.lock().halves.counts().0
+        self.lives.lock().halves.counts().0
     }
 
-    /// Changes the half messages without a change in the log.
+    /// Changes the half messages directly; only during a start.
     pub(super) fn with_halves<R>(&self, change: impl FnOnce(&mut Halves) -> R) -> R {
         self.changes.fetch_add(1, Ordering::Relaxed);
-        change(&mut self.state.lock().halves)
+        change(&mut self.lives.lock().halves)
     }
 
     /// Sets the store in which half messages are found, once it is open.
     pub(super) fn attach(&self, store: &Arc<MessageStore>) {
         self.is_caught_up.store(false, Ordering::Relaxed);
-        self.state.lock().grace = Grace::default();
+        self.lives.lock().make_final(|_| true);
         *self.store.write() = Arc::downgrade(store);
     }
 
@@ -404,7 +356,7 @@ impl TransactionTable {
     pub(super) fn encode(&self) -> Version {
         // Read first: content beyond this position does no harm when the log is read again, missing content would.
         let followed = self.followed();
-        let State { halves, relevant_until, .. } = &*self.state.lock();
+        let Lives { halves, relevant_until, .. } = &*self.lives.lock();
         Version {
             text: halves.encode(followed),
             first_open: halves.first_open(),
@@ -416,10 +368,10 @@ impl TransactionTable {
     pub(super) fn decode(&self, bytes: &[u8]) -> Result<(), StateError> {
         let (followed, halves) = Halves::decode(bytes).map_err(malformed)?;
         self.leadership_lost();
-        let mut state = self.state.lock();
-        state.halves = halves;
-        state.relevant_until = followed;
-        drop(state);
+        let mut lives = self.lives.lock();
+        lives.halves = halves;
+        lives.relevant_until = followed;
+        drop(lives);
         self.followed.store(followed, Ordering::Release);
         self.changes.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -454,18 +406,13 @@ impl Table for TransactionTable {
 
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         let change: TransactionChange = decode(TABLE, change)?;
-        let State { halves, grace, .. } = &mut *self.state.lock();
+        let mut lives = self.lives.lock();
         match change {
-            TransactionChange::GiveUp { halves: given_up } => {
-                given_up.into_iter().for_each(|offset| halves.give_up(offset));
-            }
-            TransactionChange::Resume { half } => halves.resume(half),
-            TransactionChange::Forget { before } => {
-                halves.forget_before(before);
-                grace.halves.remove_range(..before);
-            }
-            TransactionChange::Inherit { halves: inherited } => {
-                halves.merge(&Halves::decode(&inherited).map_err(malformed)?.1);
+            TransactionChange::GiveUp { halves } => halves.into_iter().for_each(|half| lives.park(half)),
+            TransactionChange::Resume { half } => lives.halves.resume(half),
+            TransactionChange::Forget { before } => lives.forget_before(before),
+            TransactionChange::Inherit { halves } => {
+                lives.halves.merge(&Halves::decode(&halves).map_err(malformed)?.1);
             }
         }
         self.changes.fetch_add(1, Ordering::Relaxed);
@@ -474,12 +421,12 @@ impl Table for TransactionTable {
 
     fn snapshot(&self) -> Vec<u8> {
         let position = if self.is_caught_up.load(Ordering::Relaxed) { IN_STEP } else { self.followed() };
-        self.state.lock().halves.encode(position)
+        self.lives.lock().halves.encode(position)
     }
 
     /// Without the position up to which this broker has followed the log.
     fn digest(&self) -> Digest {
-        self.state.lock().halves.digest()
+        self.lives.lock().halves.digest()
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {

@@ -15,7 +15,7 @@ fn table(halves: u64) -> TransactionTable {
 fn begin(table: &TransactionTable, offset: u64) -> (&'static str, mpsc::Receiver<bool>) {
     let (sender, receiver) = mpsc::channel();
     let is_first = table.begin(offset, false, Box::new(move |outcome| _ = sender.send(outcome.is_ok())));
-    let what = match table.state.lock().ending.get(&offset) {
+    let what = match table.lives.lock().requests(offset) {
         Some(_) if is_first => "first",
         Some(_) => "waits",
         None => "ended",
