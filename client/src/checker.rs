@@ -1,6 +1,7 @@
 //! Answers a broker's check-backs about transactions that have not ended.
 //!
-//! Always true: a check that is refused, fails or is not decided gets no answer, so the broker asks again.
+//! Always true: a check that fails or is not decided is answered with "unknown", so the broker asks again. Without an answer the
+//! broker would take this producer for busy, and delay its other checks.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -115,9 +116,7 @@ impl Checker {
             let decision = checker.decide(&message_id, half).await;
             header.commit_or_rollback = decision.sys_flag();
             let request = RemotingCommand::request_with(RequestCode::EndTransaction, &header);
-            if decision != Decision::Unknown
-                && let Err(error) = connection.oneway(request)
-            {
+            if let Err(error) = connection.oneway(request) {
                 tracing::debug!(message_id, %error, "answer to a transaction check not sent");
             }
         });

@@ -1,6 +1,7 @@
 //! The checks for one producer: those that wait, and those that it has not answered yet. Pure, time is an argument.
 //!
-//! Always true: a producer gets further checks only as fast as it answers, unless it has fallen silent.
+//! Always true: a producer gets further checks only as fast as it answers, unless it has fallen silent. Only the answers to
+//! earlier checks prolong the wait for an answer, so every wait ends.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,6 +13,8 @@ use crate::client::Client;
 
 /// The most unanswered checks. Java's producer queues 2,000 from all brokers together, and drops the rest without a word.
 const UNANSWERED_MAX: usize = 256;
+/// The most checks that a producer may still have after their time has run out.
+const OVERDUE_MAX: usize = 2_000;
 /// The longest wait for a gRPC client. Most send no answer if their checker does not know the outcome, and none drops a check.
 const GRPC_PATIENCE: Duration = Duration::from_secs(1);
 /// The bits of a waiting check that hold the half message's offset. The number of earlier checks is above them.
@@ -22,9 +25,13 @@ const HALF_BITS: u32 = 48;
 pub(super) struct Backlog {
     /// The producer, if it is connected to the leader.
     pub(super) here: Option<Client>,
+    /// Whether a gRPC client runs the checks.
+    pub(super) is_grpc: bool,
     waiting: RoaringTreemap,
     /// Half messages with the times of their checks, the oldest first.
     unanswered: VecDeque<(u64, Instant)>,
+    /// The number of checks that have timed out, less their late answers.
+    overdue: usize,
     answered_at: Option<Instant>,
     /// Whether a check has timed out since the last answer.
     is_silent: bool,
@@ -50,28 +57,40 @@ impl Backlog {
         self.unanswered.push_back((half, now));
     }
 
-    /// Producers answer in order, so the earlier checks have been run or dropped too.
-    pub(super) fn note_answer(&mut self, half: u64, now: Instant) {
-        let position = self.unanswered.iter().position(|(asked, _)| *asked == half);
-        self.unanswered.drain(..position.map_or(0, |position| position + 1));
+    /// Counts an answer for which no check waits, and returns whether it may belong to one that has timed out.
+    pub(super) fn take_overdue(&mut self) -> bool {
+        let had_any = self.overdue > 0;
+        self.overdue -= usize::from(had_any);
+        had_any
+    }
+
+    /// Takes the producer's answer to a check that it got on this connection or on another one. `sent_at` is the time of that check,
+    /// unless it has timed out. Producers answer in order, so the earlier checks have been run or dropped too.
+    pub(super) fn note_answer(&mut self, half: u64, sent_at: Option<Instant>, now: Instant) {
+        let done = match self.unanswered.iter().position(|(asked, _)| *asked == half) {
+            Some(position) => position + 1,
+            None => self.unanswered.partition_point(|(_, at)| Some(*at) < sent_at),
+        };
+        self.unanswered.drain(..done);
         self.answered_at = Some(now);
         self.is_silent = false;
     }
 
     /// Stops waiting for the checks that the producer has had for a whole interval without answering any.
     pub(super) fn expire(&mut self, now: Instant, interval: Duration) {
-        let is_grpc = self.here.as_ref().is_some_and(|client| !client.channel.rebalances());
-        let patience = if is_grpc { interval.min(GRPC_PATIENCE) } else { interval };
+        let patience = if self.is_grpc { interval.min(GRPC_PATIENCE) } else { interval };
         while let Some(&(_, sent_at)) = self.unanswered.front()
             && sent_at.max(self.answered_at.unwrap_or(sent_at)) + patience <= now
         {
             self.unanswered.pop_front();
+            self.overdue = OVERDUE_MAX.min(self.overdue + 1);
             self.is_silent = true;
         }
     }
 
-    pub(super) fn awaits_answer(&self, half: u64) -> bool {
-        self.unanswered.iter().any(|(asked, _)| *asked == half)
+    /// The time of the check about this half message, while that waits for its answer.
+    pub(super) fn sent_at(&self, half: u64) -> Option<Instant> {
+        self.unanswered.iter().find(|(asked, _)| *asked == half).map(|(_, at)| *at)
     }
 
     /// Whether checks wait for a producer that has fallen silent.

@@ -18,6 +18,8 @@ const ADDRESSEES_MAX: usize = 10_000;
 const OFFERED_FOR: Duration = Duration::from_secs(5);
 /// Separates the parts of a line.
 const SEPARATOR: char = '\u{1}';
+/// The client id of every proxy of RocketMQ. Source: RocketMQ `ClusterTransactionService.TRANS_HEARTBEAT_CLIENT_ID`.
+const PROXY_ID: &str = "rmq-proxy-producer-client";
 
 /// Who is to get a check.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -120,11 +122,22 @@ impl KeptChecks {
         producers
     }
 
-    /// Keeps a check until its producer has room. `here` is the producer, if it is connected to the leader.
-    pub(super) fn keep(&mut self, addressee: Addressee, here: Option<Client>, due: Due) {
+    /// Keeps a check until its producer has room. `here` is the producer, if it is connected to the leader. `is_of_grpc` says whether
+    /// a gRPC client has sent the half message.
+    pub(super) fn keep(&mut self, addressee: Addressee, here: Option<Client>, due: Due, is_of_grpc: bool) {
         if here.is_some() || self.backlogs.len() < ADDRESSEES_MAX || self.backlogs.contains_key(&addressee) {
             let backlog = self.backlogs.entry(addressee).or_default();
+            // The leader does not see the protocol of a client behind a proxy or a follower.
+            let direct = here.as_ref().filter(|client| &*client.client_id != PROXY_ID);
+            backlog.is_grpc = direct.map_or(is_of_grpc, |client| !client.channel.rebalances());
             backlog.here = here;
+            backlog.add(due);
+        }
+    }
+
+    /// Returns a check that was taken and not sent.
+    pub(super) fn put_back(&mut self, addressee: &Addressee, due: Due) {
+        if let Some(backlog) = self.backlogs.get_mut(addressee) {
             backlog.add(due);
         }
     }
@@ -133,20 +146,33 @@ impl KeptChecks {
         self.backlogs.get_mut(addressee)?.take_next()
     }
 
-    /// Makes room at the producer that has answered. A stand-in may have got the same check.
+    /// Makes room at the producer that has answered, on all its connections: they lead to one queue.
     pub(super) fn note_answer(&mut self, group: &str, checker: &Origin, half: u64, now: Instant) {
-        let closeness = |to: &Addressee| to.producer.map(|producer| checker.closeness(&producer));
-        let asked =
-            self.backlogs.iter().filter(|(to, backlog)| *to.group == *group && backlog.awaits_answer(half));
-        let closest = asked.map(|(to, _)| closeness(to)).max();
-        // The checks for its whole group share the producer's queue with its own.
-        for (to, backlog) in self.backlogs.iter_mut().filter(|(to, _)| *to.group == *group) {
-            let is_closest = Some(closeness(to)) == closest && backlog.awaits_answer(half);
-            if is_closest || closeness(to) >= Some(Closeness::SameConnection) {
-                backlog.note_answer(half, now);
-            }
+        let mut backlogs = Vec::from_iter(self.backlogs.iter_mut().filter(|(to, _)| *to.group == *group));
+        let mut asked = Vec::from_iter(
+            backlogs.iter().filter_map(|(to, backlog)| Some((to.producer, backlog.sent_at(half)?))),
+        );
+        // A stand-in may have got the same check.
+        let closeness = |producer: &Option<Origin>| producer.map(|producer| checker.closeness(&producer));
+        let closest = asked.iter().map(|(producer, _)| closeness(producer)).max();
+        asked.retain(|(producer, _)| Some(closeness(producer)) == closest);
+        backlogs.retain(|(to, _)| {
+            let mut known = asked.iter().map(|(producer, _)| *producer).chain([Some(*checker)]);
+            known.any(|producer| is_same_producer(producer, to.producer))
+        });
+        let sent_at = asked.iter().map(|(_, at)| *at).min();
+        if sent_at.is_some() || backlogs.iter_mut().any(|(_, backlog)| backlog.take_overdue()) {
+            backlogs.into_iter().for_each(|(_, backlog)| backlog.note_answer(half, sent_at, now));
         }
     }
+}
+
+/// Whether two connections lead to one producer. `None` stands for the checks that any producer of the group may get.
+fn is_same_producer(one: Option<Origin>, other: Option<Origin>) -> bool {
+    let (Some(one), Some(other)) = (one, other) else { return one == other };
+    let is_other_proxy =
+        one.client == Some(ClientHash::of(PROXY_ID)) && one.address.ip() != other.address.ip();
+    one.closeness(&other) >= Closeness::SameConnection && !is_other_proxy
 }
 
 #[cfg(test)]
@@ -166,10 +192,64 @@ mod tests {
         kept.note_fetch(1, &offers, now);
         assert_eq!(kept.producers("PG", now), [(origin, "u".into())]);
         assert_eq!([kept.producers("other", now), kept.producers("PG", now + OFFERED_FOR)], [[], []]);
-        (1..=2).for_each(|half| kept.keep(addressee.clone(), None, Due { half, asked: 0 }));
+        (1..=2).for_each(|half| kept.keep(addressee.clone(), None, Due { half, asked: 0 }, false));
         kept.note_fetch(2, &[], now);
         assert_eq!(kept.take_next(&addressee), Some(Due { half: 1, asked: 0 }));
         kept.note_fetch(1, &[], now);
         assert_eq!(kept.take_next(&addressee), None);
+    }
+
+    const INTERVAL: Duration = Duration::from_secs(30);
+
+    fn origin(id: &str, address: &str) -> Origin {
+        Origin { client: Some(ClientHash::of(id)), address: address.parse().unwrap() }
+    }
+
+    fn send(kept: &mut KeptChecks, to: Origin, half: u64, now: Instant) {
+        let addressee = Addressee::new("PG", Some(to));
+        kept.keep(addressee.clone(), None, Due { half, asked: 0 }, false);
+        assert!(kept.take_next(&addressee).is_some());
+        kept.backlogs.get_mut(&addressee).unwrap().note_sent(half, now);
+    }
+
+    fn is_awaited(kept: &mut KeptChecks, half: u64, now: Instant) -> bool {
+        kept.backlogs.values_mut().for_each(|backlog| backlog.expire(now, INTERVAL));
+        kept.backlogs.values().any(|backlog| backlog.sent_at(half).is_some())
+    }
+
+    #[test]
+    fn only_the_answers_to_earlier_checks_prolong_the_wait_for_a_check() {
+        let began = Instant::now();
+        let at = |seconds| began + Duration::from_secs(seconds);
+        let (one, other) = (origin("shop", "10.0.0.1:1"), origin("shop", "10.0.0.1:2"));
+        for (answered, waits) in
+            [("overdue", true), ("earlier", true), ("later", false), ("never sent", false)]
+        {
+            let mut kept = KeptChecks::default();
+            match answered {
+                "overdue" => send(&mut kept, other, 1, at(0)),
+                "earlier" => send(&mut kept, other, 1, at(29)),
+                _ => {}
+            }
+            send(&mut kept, one, 0, at(30));
+            assert!(is_awaited(&mut kept, 0, at(30)));
+            if answered == "later" {
+                send(&mut kept, other, 1, at(31));
+            }
+            kept.note_answer("PG", &other, 1, at(50));
+            assert_eq!(is_awaited(&mut kept, 0, at(60)), waits, "{answered}");
+            kept.note_answer("PG", &other, 1, at(70));
+            assert!(!is_awaited(&mut kept, 0, at(80)), "{answered}, repeated");
+        }
+    }
+
+    #[test]
+    fn the_answers_through_one_proxy_say_nothing_about_another() {
+        let (mut kept, now) = (KeptChecks::default(), Instant::now());
+        let (slow, quick) = (origin(PROXY_ID, "10.0.0.1:1"), origin(PROXY_ID, "10.0.0.2:1"));
+        send(&mut kept, slow, 0, now);
+        send(&mut kept, quick, 1, now + INTERVAL / 3);
+        kept.note_answer("PG", &quick, 1, now + INTERVAL / 2);
+        assert!(is_awaited(&mut kept, 0, now + INTERVAL / 2) && !is_awaited(&mut kept, 0, now + INTERVAL));
     }
 }

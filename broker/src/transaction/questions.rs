@@ -90,14 +90,16 @@ impl Questions {
             heard.check(is_needed && stand_in.is_some());
             is_needed
         });
+        // RocketMQ's proxy marks a gRPC client's half message as the endpoint does: its topic is its group, and it names its host.
+        let is_of_grpc = group == topic && half.property(names::BORN_HOST).is_some();
         let mut kept = self.kept.lock();
         if let Some(stand_in) = stand_in.filter(|_| needs_stand_in == Some(true)) {
-            kept.keep(Addressee::new(group, Some(stand_in.origin)), stand_in.here, due);
+            kept.keep(Addressee::new(group, Some(stand_in.origin)), stand_in.here, due, is_of_grpc);
         }
         // Without a producer, the first one that connects to a follower gets the check.
         if first.is_some() || self.transactions.writer.log.has_peers() {
             let addressee = Addressee::new(group, first.as_ref().map(|first| first.origin));
-            kept.keep(addressee, first.and_then(|first| first.here), due);
+            kept.keep(addressee, first.and_then(|first| first.here), due, is_of_grpc);
         }
         Ok(())
     }
@@ -145,7 +147,7 @@ impl Questions {
     /// Ends the round of a half message, and returns whether its check was sent; `None` while a producer may still answer.
     pub(super) fn end_round(&self, due: Due) -> Option<bool> {
         let mut kept = self.kept.lock();
-        if kept.backlogs.values().any(|backlog| backlog.awaits_answer(due.half)) {
+        if kept.backlogs.values().any(|backlog| backlog.sent_at(due.half).is_some()) {
             return None;
         }
         kept.backlogs.values_mut().for_each(|backlog| backlog.remove(due));
@@ -234,7 +236,7 @@ impl Questions {
                 && let Some((due, record)) = self.take_next(addressee)?
             {
                 if !fits_response(out.len(), record.len()) {
-                    self.kept.lock().keep(addressee.clone(), None, due);
+                    self.kept.lock().put_back(addressee, due);
                     return Ok(out);
                 }
                 let mut question = question(&MessageView::parse(&record)?, due.asked)?;

@@ -11,7 +11,7 @@ use protocol::{RemotingCommand, RequestCode, topic};
 use tokio::time::{Instant, sleep};
 
 use crate::simulated::World;
-use crate::support::{Client, Sent, producer, send_header, until};
+use crate::support::{Client, Sent, producer, send_header, send_request, until};
 use crate::transactions::{COMMIT, ROLLBACK, bodies, end, end_request, open, send_half};
 use crate::trio::Trio;
 
@@ -212,6 +212,63 @@ async fn a_producer_that_never_answers_is_asked_about_every_transaction_before_o
     let all = client.pushed_all(RequestCode::CheckTransactionState);
     let first = all[..600].iter().map(|check| MessageView::parse(&check.body).unwrap().queue_offset);
     assert_eq!((BTreeSet::from_iter(first).len(), all.len(), open(&broker)), (600, 1_200, 0));
+}
+
+/// The sender is connected to the leader and to a follower, and each connection gets the checks of every second half message.
+#[tokio::test(start_paused = true)]
+async fn a_check_without_an_answer_is_repeated_while_its_producer_answers_others() {
+    for slow in 0..2 {
+        let trio = Trio::start(&[("transactionTimeOut", "1000"), ("transactionCheckInterval", "4000")]).await;
+        let leader = trio.leader().await;
+        let both = [trio.client(leader), trio.client((leader + 1) % 3)];
+        for client in &both {
+            stay(client, "shop", 2).await;
+        }
+        let asked = || {
+            let all = both.iter().flat_map(|client| client.pushed_all(RequestCode::CheckTransactionState));
+            Vec::from_iter(all.map(|check| MessageView::parse(&check.body).unwrap().queue_offset as usize))
+        };
+        let mut halves = vec![send_half(&both[0], "TopicA", 0, "lost", "").await];
+        until("it is checked", || asked() == [0]).await;
+        let (began, mut answered) = (Instant::now(), BTreeSet::from([0]));
+        while asked().iter().filter(|half| **half == 0).count() < 2 {
+            assert!(began.elapsed() < Duration::from_secs(7), "the check is not repeated");
+            let number = halves.len();
+            halves.push(send_half(&both[0], "TopicA", 0, &number.to_string(), "").await);
+            if number % 2 != slow {
+                assert_eq!(end(&both[0], &halves[number], COMMIT).await, 0);
+            }
+            for half in asked().into_iter().filter(|half| answered.insert(*half)) {
+                both[0].oneway(of_checker(&halves[half], COMMIT)).await;
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+        assert!(answered.len() > 2);
+        trio.stop().await;
+    }
+}
+
+/// Behind the proxy, a gRPC client sends no answer for an unknown outcome. Java's remoting client is only silent when it is busy.
+#[tokio::test(start_paused = true)]
+async fn a_silent_proxy_of_rocketmq_gets_all_checks_of_a_round_only_for_grpc_clients() {
+    const PROXY: &str = "rmq-proxy-producer-client";
+    const OF_GRPC: &str = "__BORNHOST\u{1}shop-1\u{2}";
+    for (id, mark, distance, expected) in
+        [(PROXY, OF_GRPC, 0, 600), (PROXY, OF_GRPC, 1, 600), (PROXY, "", 0, 256), ("shop", OF_GRPC, 0, 256)]
+    {
+        let trio = Trio::start(&[]).await;
+        let leader = trio.leader().await;
+        let (sender, client) = (trio.client(leader), trio.client((leader + distance) % 3));
+        client.heartbeat(&producer(id, "TopicA")).await;
+        let properties = format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}TopicA\u{2}{mark}");
+        for _ in 0..600 {
+            let request = send_request("TopicA", 0, "unpaid", &properties).with_ext("a", "TopicA");
+            assert_eq!(sender.call(request.with_ext("f", "4")).await.code, 0);
+        }
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(checks(&client), expected, "{id}, {mark}, {distance}");
+        trio.stop().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

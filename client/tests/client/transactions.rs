@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::{Client, Decision, Error, Message, ProducerConfig, TransactionProducer};
+use protocol::RequestCode;
+use protocol::header::EndTransactionRequestHeader;
 use protocol::own_fields;
 
 use crate::support::{Cluster, Seen, patient, until};
@@ -50,6 +52,8 @@ async fn a_dropped_transaction_ends_only_by_a_check_back_that_decides() {
     }
     until("the last check is answered", || broker.decisions().contains(&(3, true))).await;
     assert_eq!(broker.decisions(), [(2, false), (3, true)]);
+    let answers = || broker.requests::<EndTransactionRequestHeader>(RequestCode::EndTransaction).len();
+    until("the undecided checks are answered too", || answers() == 4).await;
 }
 
 #[tokio::test]

@@ -46,7 +46,8 @@ impl Broker {
     /// The decisions that this broker got: the number of the half message, and whether it was committed.
     pub fn decisions(&self) -> Vec<(i64, bool)> {
         let ends = self.requests::<EndTransactionRequestHeader>(RequestCode::EndTransaction).into_iter();
-        ends.map(|end| (end.tran_state_table_offset, end.commit_or_rollback == sys_flag::TRANSACTION_COMMIT))
+        ends.filter(|end| end.commit_or_rollback != sys_flag::TRANSACTION_NOT)
+            .map(|end| (end.tran_state_table_offset, end.commit_or_rollback == sys_flag::TRANSACTION_COMMIT))
             .collect()
     }
 

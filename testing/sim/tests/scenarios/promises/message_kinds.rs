@@ -15,6 +15,7 @@ everywhere!(
     a_failing_message_is_retried_and_then_a_dead_letter,
     delayed_messages_arrive_in_time_unless_they_are_recalled,
     a_silent_sender_is_asked_after_six_seconds_and_then_every_thirty,
+    undecided_transactions_do_not_delay_the_checks_of_others,
     another_producer_decides_when_the_sender_is_gone,
     another_producer_decides_when_the_sender_does_not,
     an_undecided_transaction_is_parked_and_can_still_be_committed,
@@ -116,6 +117,19 @@ async fn a_silent_sender_is_asked_after_six_seconds_and_then_every_thirty(cell: 
     assert_eq!(Vec::from_iter(shop.checks().iter().map(|at| (*at - began).as_secs())), [6, 36, 66]);
     site.end(&half, Decision::Commit).await;
     site.expect(BILLING, "open").await;
+}
+
+async fn undecided_transactions_do_not_delay_the_checks_of_others(cell: Cell) {
+    const OPEN: usize = 600;
+    let site = cell.start().await;
+    let shop = site.transactional(Decision::Unknown).await;
+    for body in numbered("open", OPEN).split(' ') {
+        site.begin(&shop, body).await;
+    }
+    pass(12).await;
+    assert_eq!(shop.checks().len(), OPEN);
+    pass(30).await;
+    assert_eq!(shop.checks().len(), 2 * OPEN);
 }
 
 async fn another_producer_decides_when_the_sender_is_gone(cell: Cell) {
