@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use protocol::topic;
+
 use super::topic_filters::{RecordedFilter, TopicFilters};
 
 /// The filters that differ, by group and topic.
@@ -26,8 +28,13 @@ impl KnownFilters {
     }
 
     /// Those of one group, with their topics.
-    pub(super) fn of_group(&self, group: &str) -> impl Iterator<Item = (&String, &TopicFilters)> {
+    fn of_group(&self, group: &str) -> impl Iterator<Item = (&String, &TopicFilters)> {
         self.groups.get(group).into_iter().flatten()
+    }
+
+    /// Those that the application has chosen. Members that differ only in their topics wait for each other only in the retry topic.
+    pub(super) fn chosen_by(&self, group: &str) -> impl Iterator<Item = &TopicFilters> {
+        self.of_group(group).filter(|(name, _)| !topic::is_retry(name)).map(|(_, filters)| filters)
     }
 
     /// Those whose members disagree, or did so recently, with their groups and topics.

@@ -20,20 +20,38 @@ pub(crate) struct Member {
     pub(crate) filters: Filters,
 }
 
-/// A member's filter for each topic, without the group's retry topic.
+/// A member's filter for each topic. That for the group's retry topic lists the member's other topics.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Filters(pub(crate) BTreeMap<String, String>);
+pub(crate) struct Filters(pub(super) BTreeMap<String, String>);
 
 impl Filters {
     pub(super) fn of(subscriptions: &[SubscriptionData]) -> Self {
-        let own = subscriptions.iter().filter(|data| !topic::is_retry(&data.topic));
-        Self(own.map(|data| (data.topic.clone(), text_of(data))).collect())
+        Self(subscriptions.iter().map(|data| (data.topic.clone(), text_of(data))).collect())
+    }
+
+    /// The filters that the application has chosen.
+    pub(crate) fn chosen(&self) -> BTreeMap<String, String> {
+        let chosen = self.0.iter().filter(|(topic, _)| !topic::is_retry(topic));
+        chosen.map(|(topic, filter)| (topic.clone(), filter.clone())).collect()
     }
 
     /// Their approximate memory.
     pub(super) fn bytes(&self) -> usize {
         self.0.iter().map(|(topic, filter)| ENTRY_BYTES + topic.len() + filter.len()).sum()
     }
+}
+
+/// A member's subscriptions as they are compared. Clients subscribe to their retry topic with `*`, and pass each retry to whatever
+/// listener they have. So its filter names the member's topics in place of tags.
+pub(super) fn compared(group: &str, subscriptions: &[SubscriptionData]) -> Vec<SubscriptionData> {
+    let (retries, mut own): (Vec<_>, Vec<_>) =
+        subscriptions.iter().cloned().partition(|data| topic::is_retry(&data.topic));
+    let topic = topic::retry_topic(group);
+    if !own.is_empty() && retries.iter().any(|data| data.topic == topic) {
+        let sub_string = Vec::from_iter(own.iter().map(|data| data.topic.as_str())).join(" || ");
+        own.push(SubscriptionData { topic, sub_string, ..SubscriptionData::default() });
+    }
+    own
 }
 
 /// The text by which filters are compared.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::message::{MessageView, RecordHead, record_head};
+use protocol::properties::RETRY_TOPIC;
 use protocol::tags::java_hash;
 use store::{GetStatus, ReadResult};
 
@@ -36,6 +37,8 @@ pub(super) struct Filter {
     pub(super) wanted: Arc<Wanted>,
     /// As `filter_text` gives it. It tells tags with the same hash apart, as clients do.
     pub(super) text: Option<Arc<str>>,
+    /// Whether it is that of a retry topic, so that its text names the original topics of the retries that it wants.
+    pub(super) is_of_retries: bool,
 }
 
 /// What a read did with the messages that are for other members.
@@ -80,8 +83,14 @@ impl MixedRead {
     /// A read that passes no message, because the filters of some members are unknown. It returns what the request's own filter wants.
     pub(super) fn skipping_nothing(carried: Option<&Arc<Wanted>>) -> Self {
         let own = carried.cloned().unwrap_or_else(|| Arc::new(Wanted::tags(Vec::new())));
-        let only = |wanted| vec![Filter { wanted, text: None }];
+        let only = |wanted| vec![Filter { wanted, text: None, is_of_retries: false }];
         Self::new(only(own), only(Arc::new(Wanted::All)), Vec::new(), true)
+    }
+
+    /// This read for a retry topic; `None` once the wait is over. It skips nothing: the sender gets each retry that no other member wants.
+    pub(super) fn of_retries(self, wanted: &Arc<Wanted>) -> Option<Self> {
+        let (awaited, wanted) = (Arc::clone(wanted), Arc::clone(wanted));
+        self.waits.then(|| Self { absent: Vec::new(), awaited, wanted, ..self })
     }
 
     /// Whether the sender has to leave this message to another member.
@@ -99,7 +108,7 @@ impl MixedRead {
     pub(super) fn apply(&self, read: &mut ReadResult) -> ForOthers {
         let mut for_others = ForOthers::default();
         for record in records(&std::mem::take(&mut read.slices)) {
-            let is_own = self.own.iter().any(|filter| filter.wants(&record));
+            let is_own = self.own.iter().any(|filter| filter.is_of_retries || filter.wants(&record));
             let is_for_member = self.is_for_others(&record);
             let absent = self.absent.iter().find(|filter| !is_own && !is_for_member && filter.wants(&record));
             if (is_for_member || absent.is_some())
@@ -138,7 +147,8 @@ impl Filter {
         let Ok(message) = MessageView::parse(record) else { return true };
         match (&*self.wanted, &self.text) {
             (Wanted::Tags(_), Some(text)) => {
-                message.tags().is_some_and(|tag| text.split(" || ").any(|own| own == tag))
+                let tag = if self.is_of_retries { message.property(RETRY_TOPIC) } else { message.tags() };
+                tag.is_some_and(|tag| text.split(" || ").any(|own| own == tag))
             }
             (Wanted::Tags(_), None) => self.wanted.matches_tags(message.tags().map_or(0, java_hash).into()),
             _ => self.wanted.matches_message(record),

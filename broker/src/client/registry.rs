@@ -8,13 +8,13 @@ use super::copied::CopiedGroups;
 use super::departed::{DepartedGroup, DepartedGroups};
 use super::known_filters::KnownFilters;
 use super::limits::bytes_of;
-use super::members::Filters;
+use super::members::{Filters, compared};
 use super::producers::Producers;
 use super::subscription::Subscription;
 use super::wanted::Wanted;
 use crate::request::ClientChannel;
-use protocol::LanguageCode;
 use protocol::body::{MessageModel, SubscriptionData};
+use protocol::{LanguageCode, topic};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -260,7 +260,8 @@ impl<C: Clone> ClientRegistry<C> {
         subscriptions: &[SubscriptionData],
         now: Instant,
     ) {
-        let subscriptions = if self.has_room_for_filters(subscriptions) { subscriptions } else { &[] };
+        let subscriptions = compared(group, subscriptions);
+        let subscriptions = if self.has_room_for_filters(&subscriptions) { &subscriptions[..] } else { &[] };
         let Some(ConsumerGroup { members, own, .. }) = self.consumers.get_mut(group) else { return };
         let Some((client, member)) = members.get(&connection_id).zip(own.get_mut(&connection_id)) else {
             return;
@@ -294,7 +295,8 @@ impl<C: Clone> ClientRegistry<C> {
         }
         if let Some(members) = self.consumers.get_mut(group) {
             self.bytes -= members.bytes;
-            members.replace_abandoned(|topic| self.filters.get(group, topic));
+            members
+                .replace_abandoned(|name| self.filters.get(group, name).filter(|_| !topic::is_retry(name)));
             self.bytes += members.bytes;
         }
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use disk::{Bug, planted};
 use protocol::body::SubscriptionData;
 use protocol::tags::SUBSCRIBE_ALL;
+use protocol::topic;
 use serde::{Deserialize, Serialize};
 
 use super::members::text_of;
@@ -263,7 +264,7 @@ impl TopicFilters {
         }
         if filters.is_empty() {
             let (OwnFilter::Carried(wanted) | OwnFilter::Narrowed(wanted)) = own else { return None };
-            filters.push(Filter { wanted: Arc::clone(wanted), text: None });
+            filters.push(Filter { wanted: Arc::clone(wanted), text: None, is_of_retries: false });
         }
         let mut read = MixedRead::new(filters, holding, ended, waits);
         read.relies_on_record = self.holding().any(|known| known.members == 0 && known.heard.is_empty());
@@ -353,6 +354,7 @@ impl KnownFilter {
 
     fn filter(&self) -> Option<Filter> {
         let wanted = Arc::clone(self.subscription.wanted.as_ref().ok()?);
-        Some(Filter { wanted, text: Some(Arc::clone(&self.text)) })
+        let is_of_retries = topic::is_retry(&self.subscription.data.topic);
+        Some(Filter { wanted, text: Some(Arc::clone(&self.text)), is_of_retries })
     }
 }

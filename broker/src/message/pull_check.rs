@@ -22,7 +22,7 @@ use crate::topic::Topic;
 const HOLD_MAX: Duration = Duration::from_secs(120);
 
 /// The filter that matches everything, shared by all pulls without tags.
-static ALL: LazyLock<Arc<Wanted>> = LazyLock::new(|| Arc::new(Wanted::All));
+pub(super) static ALL: LazyLock<Arc<Wanted>> = LazyLock::new(|| Arc::new(Wanted::All));
 
 /// A pull that was refused, with the way back to its client.
 type Refused = (BrokerError, Responder<Pulled>);
@@ -113,10 +113,13 @@ impl Puller {
         let clients = &self.parts.clients;
         let group = &pull.group.config.group_name;
         let topic = pull.topic.name();
-        if !clients.has_filter_changes() || topic::is_retry(topic) {
+        if !clients.has_filter_changes() {
             return None;
         }
         let connection_id = pull.reply.caller().number();
+        if topic::is_retry(topic) {
+            return clients.retry_read(group, topic, connection_id, &pull.wanted);
+        }
         let Some(subscription) = &pull.subscription else {
             return clients.mixed_read(group, topic, FilterOf::Pull(&pull.wanted, connection_id));
         };

@@ -87,7 +87,7 @@ fn consumers(parts: &BrokerParts, now_ms: i64) -> BTreeMap<String, Vec<Consumer>
             is_broadcasting: member.settings.message_model == MessageModel::Broadcasting,
             joined_ms: Some(now_ms - member.joined_ms),
             silent_ms: now_ms - client.last_heartbeat_ms,
-            subscriptions: member.filters.0.clone(),
+            subscriptions: member.filters.chosen(),
         });
         (name.to_owned(), members.collect())
     });

@@ -16,6 +16,7 @@ use protocol::{light, topic};
 use store::ReadResult;
 
 use super::Clients;
+use crate::client::consumers::ConsumerSettings;
 use crate::client::limits::{check_client_id, check_name, check_subscription};
 use crate::client::members::text_of;
 use crate::client::mixed_read::{ForOthers, MixedRead, Skipped};
@@ -85,6 +86,13 @@ struct Skips {
     last_at: Instant,
 }
 
+impl ClientRegistry {
+    /// The filter that the heartbeats on a connection name.
+    fn own_filter(&self, group: &str, topic: &str, connection_id: u64) -> Option<&str> {
+        self.consumer_group(group)?.own.get(&connection_id)?.filters.0.get(topic).map(String::as_str)
+    }
+}
+
 /// How a request names its filter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FilterOf<'a> {
@@ -106,14 +114,14 @@ impl Clients {
     /// How a request reads while its group's filter changes; `None` if it reads as usual.
     pub(crate) fn mixed_read(&self, group: &str, topic: &str, filter: FilterOf<'_>) -> Option<MixedRead> {
         // The record of a light queue's message has no offset in that queue.
-        if !self.has_filter_changes() || light::is_light(topic) {
+        if !self.has_filter_changes() || light::is_light(topic) || topic::is_retry(topic) {
             return None;
         }
         let wait = self.filter_change_wait()?;
         let registry = self.read();
         // A peer waits for filters that the record lacks: it may be late, or too large for this group.
         if registry.copied.get(group).is_some_and(|copied| copied.is_changing_filter)
-            && !registry.filters.of_group(group).any(|(_, filters)| filters.is_inherited())
+            && !registry.filters.chosen_by(group).any(TopicFilters::is_inherited)
         {
             let carried = match filter {
                 FilterOf::Pop(wanted) | FilterOf::Pull(wanted, _) => Some(wanted),
@@ -124,10 +132,7 @@ impl Clients {
         if registry.broadcasts(group) {
             return None;
         }
-        let registered = |connection_id: u64| {
-            let member = registry.consumer_group(group)?.own.get(&connection_id)?;
-            member.filters.0.get(topic).map(String::as_str)
-        };
+        let registered = |connection_id| registry.own_filter(group, topic, connection_id);
         let own = match filter {
             FilterOf::Pull(wanted, number) if registered(number) == Some(SUBSCRIBE_ALL) => {
                 OwnFilter::Narrowed(wanted)
@@ -140,6 +145,36 @@ impl Clients {
         registry.filters.get(group, topic)?.read(own, wait, self.runtime.now())
     }
 
+    /// How a pull on this connection reads a retry topic while the group's members have different topics; `None` if it reads as usual.
+    pub(crate) fn retry_read(
+        &self,
+        group: &str,
+        topic: &str,
+        connection_id: u64,
+        wanted: &Arc<Wanted>,
+    ) -> Option<MixedRead> {
+        if !self.has_filter_changes() || !topic::is_retry(topic) {
+            return None;
+        }
+        let (wait, registry) = (self.filter_change_wait()?, self.read());
+        let own = registry
+            .own_filter(group, topic, connection_id)
+            .map_or(OwnFilter::Unknown, OwnFilter::Registered);
+        registry.filters.get(group, topic)?.read(own, wait, self.runtime.now())?.of_retries(wanted)
+    }
+
+    /// The settings and topics of the member on this connection, while other members of its group have other topics.
+    pub(in crate::client) fn differing_topics(
+        &self,
+        group: &str,
+        connection_id: u64,
+    ) -> Option<(ConsumerSettings, Vec<String>)> {
+        let registry = self.read();
+        registry.filters.get(group, &topic::retry_topic(group))?.differ_since()?;
+        let member = registry.consumer_group(group)?.own.get(&connection_id)?;
+        Some((member.settings, member.filters.0.keys().cloned().collect()))
+    }
+
     /// The filter of the member on this connection, while its pulls are mixed reads.
     pub(crate) fn filter_in_change(
         &self,
@@ -149,7 +184,7 @@ impl Clients {
     ) -> Option<Arc<Subscription>> {
         self.mixed_read(group, topic, FilterOf::Connection(connection_id))?;
         let registry = self.read();
-        let text = registry.consumer_group(group)?.own.get(&connection_id)?.filters.0.get(topic)?;
+        let text = registry.own_filter(group, topic, connection_id)?;
         registry.filters.get(group, topic)?.live_subscription(text).cloned()
     }
 
@@ -205,8 +240,7 @@ impl Clients {
         let registry = self.read();
         let waits = |filters: &TopicFilters| filters.differ_here() && self.wait_left(filters).is_some();
         registry.copied.get(name).is_some_and(|copied| copied.is_changing_filter)
-            || (!registry.broadcasts(name)
-                && registry.filters.of_group(name).any(|(_, filters)| waits(filters)))
+            || (!registry.broadcasts(name) && registry.filters.chosen_by(name).any(waits))
     }
 
     /// The groups that have skipped messages despite their wait.

@@ -13,6 +13,9 @@ everywhere!(
     a_group_skips_a_tag_while_no_member_wants_it_and_that_is_reported,
     the_filter_of_a_killed_consumer_counts_for_a_minute,
     a_service_moves_to_a_clone_of_the_group_without_a_loss,
+    a_retry_waits_for_a_member_with_its_topic,
+    a_member_gets_its_retries_beside_a_second_service,
+    a_retry_whose_topic_no_member_has_holds_up_no_other,
 );
 
 const OLD: Consumer = Consumer::of("paid");
@@ -140,4 +143,55 @@ async fn a_service_moves_to_a_clone_of_the_group_without_a_loss(cell: Cell) {
     site.consume(Consumer { group: "refunds", ..Consumer::of("refunded") }).await;
     site.expect(BILLING, "paid-1 paid-2").await;
     site.expect("refunds", "refunded-1 refunded-2").await;
+}
+
+/// Fails each order once.
+const FAILING: Consumer = Consumer {
+    listener: |_, earlier| if earlier == 0 { Reply::RetrySoon } else { Reply::Done },
+    ..Consumer::ALL
+};
+/// A second service in the group.
+const MAILER: Consumer =
+    Consumer { topics: &["Mails"], listener: |body, _| panic!("the mailer got {body}"), ..Consumer::ALL };
+
+/// The later pull consumer is assigned the retry queue.
+async fn a_retry_waits_for_a_member_with_its_topic(cell: Cell) {
+    let mut site = cell.start().await;
+    site.create_topic("Mails", 2).await;
+    site.consume(FAILING).await;
+    site.send("order-1 order-2").await;
+    site.expect(BILLING, "order-1 order-2").await;
+    let mailer = site.consume(MAILER).await;
+    pass(30).await;
+    site.outage(Outage::KillLeader).await;
+    pass(100).await;
+    mailer.stop().await;
+    site.expect_with_duplicates(BILLING, "order-1 order-2").await;
+}
+
+async fn a_member_gets_its_retries_beside_a_second_service(cell: Cell) {
+    let site = cell.start().await;
+    site.create_topic("Mails", 2).await;
+    site.create_topic(ORDERS, 1).await;
+    site.consume(MAILER).await;
+    site.consume(FAILING).await;
+    site.send("order").await;
+    let got = site.expect(BILLING, "order order").await;
+    assert!((got[1].at - got[0].at).as_secs() < 13, "{:?}", got[1].at - got[0].at);
+}
+
+async fn a_retry_whose_topic_no_member_has_holds_up_no_other(cell: Cell) {
+    let site = cell.start().await;
+    for topic in ["Mails", "Refunds"] {
+        site.create_topic(topic, 1).await;
+    }
+    let billing = site.consume(FAILING).await;
+    site.send("order").await;
+    site.expect(BILLING, "order").await;
+    billing.stop().await;
+    site.consume(Consumer { topics: &["Refunds"], ..MAILER }).await;
+    site.consume(Consumer { topics: &["Mails"], ..FAILING }).await;
+    site.send_to("Mails", "mail").await;
+    // Only pull consumers have one retry queue for all topics.
+    site.expect(BILLING, if cell.protocol == Protocol::Pull { "order mail mail" } else { "mail mail" }).await;
 }

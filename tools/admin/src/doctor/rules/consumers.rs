@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use diagnostics::{Consumer, FilterSkip, SQL_PREFIX};
 use protocol::body::TopicConfig;
-use protocol::perm;
+use protocol::{perm, topic};
 
-use super::filter_wait::FilterWait;
+use super::filter_wait::{FilterWait, filter_changes};
 use super::{Exam, Group};
 use crate::doctor::finding::Severity::{Error, Note, Warning};
 use crate::doctor::finding::{Finding, Subject};
@@ -119,7 +119,12 @@ fn duplicates(exam: &mut Exam<'_>, name: &str) {
 /// Reports members that differ, together with the waits that this causes.
 fn disagreement<'a>(exam: &mut Exam<'a>, name: &str, group: &Group<'a>) {
     let waits = FilterWait::all(exam.snapshot, name, group);
+    let retries_wait =
+        filter_changes(exam.snapshot, name).iter().any(|change| topic::is_retry(&change.topic));
     if let Some(finding) = inconsistent(exam, name, group) {
+        if retries_wait {
+            finding.evidence("a retry waits until a member with its topic is assigned the retry queue");
+        }
         for wait in &waits {
             finding.severity = finding.severity.max(wait.severity());
             wait.explain(finding);

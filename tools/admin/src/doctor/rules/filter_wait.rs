@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use diagnostics::FilterChange;
+use protocol::topic::is_retry;
 
 use super::Group;
 use crate::doctor::finding::{Finding, Severity};
@@ -30,10 +31,10 @@ pub(super) fn filter_changes<'a>(snapshot: &'a Snapshot, name: &str) -> Vec<&'a 
 }
 
 impl<'a> FilterWait<'a> {
-    /// The waits of a group.
+    /// The waits of a group, without that in its retry topic, which follows from different topics.
     pub(super) fn all(snapshot: &'a Snapshot, name: &str, group: &Group<'a>) -> Vec<Self> {
         let mut waits = BTreeMap::<&str, Self>::new();
-        for change in filter_changes(snapshot, name) {
+        for change in filter_changes(snapshot, name).into_iter().filter(|change| !is_retry(&change.topic)) {
             let wait = waits.entry(&change.topic).or_default();
             wait.topic = &change.topic;
             wait.left_ms = wait.left_ms.into_iter().chain(change.left_ms).min();
