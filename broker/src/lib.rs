@@ -6,6 +6,7 @@
 
 mod admin;
 mod auth;
+mod beginning;
 mod broker;
 mod callbacks;
 mod catch_up;

@@ -25,6 +25,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "topic",
             "shared_config",
             "name_server",
+            "beginning",
             "client",
             "held",
             "message",

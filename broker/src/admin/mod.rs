@@ -28,7 +28,7 @@ use protocol::RequestCode;
 pub(crate) use self::diagnostics::{sample_machine, sample_queues};
 pub(crate) use self::raft::{RESTORED, check_ready, has_lost_leader};
 pub(crate) use self::shared_config::follow as follow_shared_config;
-use crate::client::StartOffsets;
+use crate::beginning::StartOffsets;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Row, Run, header_fields};
 

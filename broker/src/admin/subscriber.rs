@@ -7,7 +7,8 @@ use std::sync::Arc;
 use progress::{Lag, QueuePosition};
 use protocol::topic::DEAD_LETTERS_GROUP;
 
-use crate::client::{Subscription, is_young};
+use crate::beginning::is_young;
+use crate::client::Subscription;
 use crate::parts::BrokerParts;
 use crate::pop::PopPosition;
 use crate::request::signed;

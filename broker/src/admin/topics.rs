@@ -10,7 +10,7 @@ use protocol::body::{
 use protocol::header::{CreateTopicRequestHeader, GetTopicConfigRequestHeader};
 use protocol::{RequestCode, json, topic};
 
-use crate::client::StartOffsets;
+use crate::beginning::StartOffsets;
 use crate::config::queue_mapping::{MappingError, QueueMapping};
 use crate::error::BrokerError;
 use crate::lite::delete_lite_topics;
@@ -99,8 +99,10 @@ async fn update_static((parts, start_offsets): Creation, request: Request) -> An
         None => Err(MappingError::Malformed("bname")),
     };
     let mapping = mapping.map_err(|source| BrokerError::static_topic(&header.topic, source))?;
-    parts.topic_writer.put_static(config_of(&header)?, mapping, header.force == Some(true)).await?;
-    start_offsets.give(vec![header.topic.as_str().to_owned()]).await;
+    let config = config_of(&header)?;
+    let growing = start_offsets.growing(std::slice::from_ref(&config));
+    parts.topic_writer.put_static(config, mapping, header.force == Some(true)).await?;
+    start_offsets.give(growing).await;
     Ok(success())
 }
 
@@ -137,8 +139,7 @@ async fn put(
     start_offsets: &StartOffsets,
     configs: Vec<TopicConfig>,
 ) -> Result<(), BrokerError> {
-    let names: Vec<String> = configs.iter().map(|config| config.topic_name.clone()).collect();
-    for name in &names {
+    for TopicConfig { topic_name: name, .. } in &configs {
         if parts.store.light().count_of(name) > 0 && parts.topics.get(name).is_none() {
             fence(&*parts.log).await?;
             if parts.topics.get(name).is_none() && (parts.log.has_peers() || !parts.store.has_topic(name)) {
@@ -146,8 +147,9 @@ async fn put(
             }
         }
     }
+    let growing = start_offsets.growing(&configs);
     parts.topic_writer.put(configs).await?;
-    start_offsets.give(names).await;
+    start_offsets.give(growing).await;
     Ok(())
 }
 

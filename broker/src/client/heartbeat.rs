@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use diagnostics::{RefusalKind, Refused};
 use protocol::body::{
-    Body, CheckClientRequestBody, ConsumerData, HeartbeatData, SubscriptionGroupConfig, TopicConfig,
+    Body, CheckClientRequestBody, ConsumeType, ConsumerData, HeartbeatData, MessageModel,
+    SubscriptionGroupConfig, TopicConfig,
 };
 use protocol::header::UnregisterClientRequestHeader;
 use protocol::{RequestCode, perm, sys_flag, topic};
@@ -17,6 +18,7 @@ use super::limits::{check_client_id, check_heartbeat, check_name};
 use super::namespaces::namespace_of;
 use super::relayed_clients::RelayedClients;
 use super::wanted::{FilterError, Wanted};
+use crate::beginning::{Beginnings, Place};
 use crate::config::LiveConfig;
 use crate::consumer_group::GroupWriter;
 use crate::error::BrokerError;
@@ -31,6 +33,7 @@ pub(crate) const AUTHENTICATE: &str = "authenticate";
 /// What heartbeats and related requests need.
 pub(crate) struct HeartbeatRequests {
     pub(crate) clients: Arc<Clients>,
+    pub(crate) beginnings: Arc<Beginnings>,
     pub(crate) relayed: Arc<RelayedClients>,
     pub(crate) groups: Arc<GroupWriter>,
     pub(crate) topics: Arc<TopicWriter>,
@@ -66,11 +69,27 @@ async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer 
     let user = request.user().into();
     let channel = Arc::clone(request.caller.channel());
     let namespace = namespace_of(&request.command).into();
+    let groups: Vec<String> =
+        data.consumer_data_set.iter().map(|consumer| consumer.group_name.clone()).collect();
     service.clients.register(Sender { channel, user, namespace, language, version }, data)?;
+    if service.log.is_leader() {
+        groups.iter().for_each(|group| service.begin_added_topics(group, request.caller.number()));
+    }
     Ok(success())
 }
 
 impl HeartbeatRequests {
+    /// In a rolling deployment, old members may be assigned all queues of a topic that only new ones read. No pull would then begin it.
+    fn begin_added_topics(&self, group: &str, connection_id: u64) {
+        if let Some((settings, topics)) = self.clients.differing_topics(group, connection_id)
+            && settings.consume_type == ConsumeType::ConsumePassively
+            && settings.message_model == MessageModel::Clustering
+            && Place::of(settings.consume_from_where) == Some(Place::End)
+        {
+            topics.into_iter().for_each(|topic| self.beginnings.begin_unassigned(group, topic));
+        }
+    }
+
     /// Records a heartbeat without a client id among the refusals. It still succeeds, because a producer works without an id.
     fn report_missing_id(&self, request: &Request, data: &HeartbeatData) {
         let refused = Refused {

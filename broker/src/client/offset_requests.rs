@@ -6,17 +6,19 @@ use protocol::header::{
     QueryConsumerOffsetRequestHeader, QueryConsumerOffsetResponseHeader, UpdateConsumerOffsetRequestHeader,
 };
 use protocol::{RequestCode, light};
+use runtime::of_process;
 use store::MessageStore;
+use tokio::runtime::Handle;
 
 use super::clients::Clients;
-use crate::config::{Config, LiveConfig};
+use crate::beginning::Beginnings;
+use crate::config::LiveConfig;
 use crate::consumer_group::{GroupWriter, is_system_group};
 use crate::consumer_offset::{Consumer, OffsetTable};
 use crate::error::BrokerError;
 use crate::log::raft::RaftReplica;
 use crate::log::{BrokerLog, LogError, UnknownCause};
 use crate::request::{Access, Answer, Reply, Request, Row, Run, queue_id, signed, success, unsigned};
-use crate::store_config::read_limits;
 use crate::topic::{Topic, TopicTable};
 
 /// What these requests need.
@@ -28,12 +30,15 @@ pub(crate) struct OffsetRequests {
     pub(crate) store: Arc<MessageStore>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
+    pub(crate) beginnings: Arc<Beginnings>,
+    /// Runs queries that wait for other broker names.
+    pub(crate) tasks: Handle,
 }
 
 pub(super) fn rows(service: &Arc<OffsetRequests>) -> Vec<Row> {
     let at_follower = Arc::clone(service);
     vec![
-        Row::new(RequestCode::QueryConsumerOffset, Access::Read, Run::here(service, query))
+        Row::new(RequestCode::QueryConsumerOffset, Access::Read, Run::replies(service, query))
             .amended_for_leader(move |request| at_follower.forward_first_pull(request))
             .addressed(),
         Row::new(RequestCode::UpdateConsumerOffset, Access::Change, Run::replies(service, update))
@@ -41,38 +46,55 @@ pub(super) fn rows(service: &Arc<OffsetRequests>) -> Vec<Row> {
     ]
 }
 
-/// QUERY_CONSUMER_OFFSET. A group without an offset begins at 0 only if the queue still holds all messages that it ever had,
-/// and the first one is recent, or if the queue is new to a group that consumes the topic. Otherwise the client decides where to begin.
-fn query(service: &Arc<OffsetRequests>, request: &Request) -> Answer {
-    let header: QueryConsumerOffsetRequestHeader = request.header()?;
+/// QUERY_CONSUMER_OFFSET. A consumer whose group has not begun the topic here waits until the other broker names were asked.
+fn query(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
+    let header: QueryConsumerOffsetRequestHeader = match request.header() {
+        Ok(header) => header,
+        Err(error) => return reply.answer(Err(error.into())),
+    };
+    let (group, topic) = (header.consumer_group.as_str(), header.topic.as_str());
+    let must_ask = may_begin(&header)
+        && service.beginnings.is_undecided(group, topic)
+        && service.beginnings.covers(group, topic)
+        && service.log.is_leader();
+    if !must_ask {
+        return reply.answer(offset_of(service, &request, &header));
+    }
+    let there = Arc::clone(service);
+    service.tasks.spawn(of_process(async move {
+        there.beginnings.decide(&header.consumer_group, &header.topic).await;
+        reply.answer(offset_of(&there, &request, &header));
+    }));
+}
+
+/// Tools ask only for a stored offset.
+fn may_begin(header: &QueryConsumerOffsetRequestHeader) -> bool {
+    header.set_zero_if_not_found != Some(false)
+}
+
+fn offset_of(
+    service: &OffsetRequests,
+    request: &Request,
+    header: &QueryConsumerOffsetRequestHeader,
+) -> Answer {
     let queue = queue_id(service.topics.queue_of(&request.command, &header.topic, header.queue_id)?)?;
     let consumer =
         Consumer { group: &header.consumer_group, topic: &header.topic, queue, caller: &request.caller };
     service.offsets.record_begin(&service.store, consumer);
-    let may_begin = header.set_zero_if_not_found != Some(false);
     let is_light =
         light::is_light(&header.topic) && service.topic(&header.topic).is_some_and(|topic| topic.is_light());
     let offset = match service.offsets.get(&header.consumer_group, &header.topic, queue) {
-        stored if is_light && (may_begin || stored.is_some()) => {
-            service.in_light_queue(&header.topic, queue, stored)
+        stored if is_light && (may_begin(header) || stored.is_some()) => {
+            Some(service.in_light_queue(&header.topic, queue, stored))
         }
-        Some(offset) => {
-            if may_begin && service.log.is_leader() {
-                service.note_added_queues(&header.consumer_group, &header.topic, queue, offset);
-            }
-            offset
-        }
-        None if may_begin && service.begins_at_zero(&header.topic, queue) => 0,
-        None if may_begin && service.is_added_queue(&header.consumer_group, &header.topic, queue)? => {
-            signed(service.store.min_offset(&header.topic, queue))
-        }
-        None => {
-            service.expect_first_pull(consumer, None);
-            service.offsets.record_missing(&service.store, &request.caller, (header.topic.as_str(), queue));
-            return Err(BrokerError::OffsetUnknown);
-        }
+        None if may_begin(header) => service.beginnings.offset_for(consumer),
+        stored => stored,
     };
-    service.expect_first_pull(consumer, Some(offset));
+    service.expect_first_pull(consumer, offset);
+    let Some(offset) = offset else {
+        service.offsets.record_missing(&service.store, &request.caller, (header.topic.as_str(), queue));
+        return Err(BrokerError::OffsetUnknown);
+    };
     Ok(success().with_header(&QueryConsumerOffsetResponseHeader { offset }))
 }
 
@@ -173,68 +195,6 @@ impl OffsetRequests {
         stored.filter(counts).unwrap_or_else(|| signed(self.store.min_offset(topic, queue)))
     }
 
-    fn begins_at_zero(&self, topic: &str, queue: u32) -> bool {
-        if self.store.find_queue(topic, queue).is_none() {
-            return self.topics.get(topic).is_some();
-        }
-        is_young(&self.store, &self.config.get(), topic, queue)
-    }
-
-    /// Whether the group stood in an older queue of the topic before this queue had a message. An offset in another queue alone does
-    /// not show that: the consumers of a new group begin one after the other. `TopicWriter` gives groups their offsets when it adds
-    /// queues, but RocketMQ or an earlier release may have added this one.
-    fn is_added_queue(&self, group: &str, topic: &str, queue: u32) -> Result<bool, BrokerError> {
-        for (&older, &offset) in self.offsets.of(group, topic).range(..queue) {
-            if self.stood_before(group, topic, older, offset, queue)? == Some(true) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Gives the group offsets in the queues that were added while it stood at this one. Once it moves on, nothing shows that any more.
-    fn note_added_queues(&self, group: &str, topic: &str, older: u32, offset: i64) {
-        let queues = self.topics.get(topic).map_or(0, |topic| topic.read_queues());
-        let known = self.offsets.of(group, topic);
-        for added in (older + 1..queues).rev().filter(|queue| !known.contains_key(queue)) {
-            match self.stood_before(group, topic, older, offset, added) {
-                Ok(Some(true)) => {
-                    self.offsets.note_old(group, topic, added, signed(self.store.min_offset(topic, added)))
-                }
-                // Queues are added at the end, so those before this one are no newer.
-                Ok(Some(false)) => return,
-                // A queue that cannot be read fails its own query.
-                Ok(None) | Err(_) => {}
-            }
-        }
-    }
-
-    /// Whether the queue `older` had reached `offset` before `added` got its first message; `None` if it has none.
-    fn stood_before(
-        &self,
-        group: &str,
-        topic: &str,
-        older: u32,
-        offset: i64,
-        added: u32,
-    ) -> Result<Option<bool>, BrokerError> {
-        // A new group has only just come there, although the queue may have been idle for long.
-        if self.offsets.first_pulls.has_recorded(group, topic, older, offset) {
-            return Ok(Some(false));
-        }
-        let Some(added) = self.store.find_queue(topic, added) else { return Ok(None) };
-        let Some(first) = added.unit(added.min_offset())? else {
-            // Its messages may all be in the object store. They are new to a group that is still reading there.
-            let is_behind = self
-                .store
-                .find_queue(topic, older)
-                .is_some_and(|older| unsigned(offset) < older.min_offset());
-            return Ok((is_behind && self.store.min_offset(topic, added.queue_id()) < added.min_offset())
-                .then_some(true));
-        };
-        Ok(Some(unsigned(offset) <= self.store.queue_end_at(topic, older, first.physical_offset)?))
-    }
-
     /// The header of an update, with the id of the physical queue.
     fn update_of(&self, request: &Request) -> Result<UpdateConsumerOffsetRequestHeader, BrokerError> {
         let mut header: UpdateConsumerOffsetRequestHeader = request.header()?;
@@ -276,26 +236,6 @@ impl OffsetRequests {
             note(consumer, offset);
         }
         Ok(())
-    }
-}
-
-/// Whether a queue holds all messages that it ever had, and the first one is recent.
-pub(crate) fn is_young(store: &MessageStore, config: &Config, topic: &str, queue: u32) -> bool {
-    let readable = store.min_offset(topic, queue);
-    let Some(queue) = store.find_queue(topic, queue) else { return true };
-    // Messages in flight during the deletion of a topic make the next queue of that name begin above 0.
-    let min = queue.min_offset();
-    let has_expired =
-        |before| queue.unit(before).is_ok_and(|unit| unit.is_some_and(|unit| unit.is_message()));
-    if readable < min || min.checked_sub(1).is_some_and(has_expired) {
-        return false;
-    }
-    // Messages this near to the end of the log are assumed to be in memory.
-    let memory_span = read_limits(config).memory_span;
-    match queue.unit(min) {
-        Ok(Some(unit)) => unit.physical_offset.saturating_add(memory_span) > store.commit_log_max(),
-        Ok(None) => queue.max_offset() == 0,
-        Err(_) => false,
     }
 }
 

@@ -28,6 +28,7 @@ use runtime::Activity;
 use serde::{Deserialize, Serialize};
 
 use self::first_pulls::FirstPulls;
+pub(crate) use self::first_pulls::hash_of;
 pub(crate) use self::light::{BEFORE_LIGHT_GROUP, is_deleted_with};
 use self::losses::Losses;
 pub(crate) use self::provenance::Consumer;

@@ -7,9 +7,10 @@ use super::client::GrpcClient;
 use super::lite::Source;
 use super::popped::PoppedMessage;
 use super::status::{Outcome, status_of_answer, status_of_lite_answer};
+use crate::beginning::{ASK, BEGIN};
 use crate::client::relay;
 use crate::lite;
-use crate::pop::{ASK, BEGIN, ProxiedCall};
+use crate::pop::ProxiedCall;
 
 /// What a receive asks of each broker name.
 #[derive(Debug, Clone)]

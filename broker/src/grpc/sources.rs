@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use disk::{Bug, planted};
-use futures_util::StreamExt;
-use futures_util::future::{Either, join_all};
+use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use grpc::messages::Code;
-use protocol::header::{NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader};
+use protocol::RemotingCommand;
+use protocol::header::{NotificationResponseHeader, PopMessageRequestHeader};
 use protocol::tags::java_hash;
-use protocol::{RemotingCommand, RequestCode};
 use tokio::time::timeout;
 
 use super::client::GrpcClient;
 use super::cluster::{TopicRoute, Upstream};
 use super::pop::Pop;
 use super::status::{Outcome, header_of, is_transient, refused};
-use crate::pop::{ASK, BEGIN, HAS_BEGUN, LOG_END, MARK, MARKED};
+use crate::beginning::{BEGIN, HAS_BEGUN, MARKED, MARKED_WITHIN, mark_if_new};
 
 /// The pause before a broker name that has failed is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -33,8 +33,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 const FALSE_ALARM_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// How long a broker name may take to say whether it has served an attempt id.
 const REPETITION_WITHIN: Duration = Duration::from_millis(500);
-/// How long a new group waits for the other broker names. It outlasts an election, and clients give up after 3 s.
-const MARKED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The response that ends a receive, and the broker name that gave it.
 pub(super) type Popped = (Arc<str>, RemotingCommand);
@@ -229,7 +227,7 @@ async fn pop_from(
     if response.ext_fields.contains(HAS_BEGUN) {
         // Without the box, the future of every receive would be larger.
         let _unmarked_in_doubt =
-            Box::pin(timeout(MARKED_WITHIN, mark_if_new(client, route, &asked.header))).await;
+            Box::pin(timeout(MARKED_WITHIN, ask_names(client, route, &asked.header))).await;
         let mut request = asked.request(client).with_ext(BEGIN, MARKED);
         request.ext_fields.insert_i64("pollTime", asked.header.poll_time.min(ms_until(client, until)));
         return found(client.ask(broker.name(), request).await?, broker, asked);
@@ -238,31 +236,11 @@ async fn pop_from(
 }
 
 /// Has all broker names of a topic mark the ends of their logs, if they all say that the group has not begun.
-async fn mark_if_new(client: &Arc<GrpcClient>, route: &TopicRoute, pop: &PopMessageRequestHeader) {
+async fn ask_names(client: &Arc<GrpcClient>, route: &TopicRoute, pop: &PopMessageRequestHeader) {
     let Some(mut names) = client.shared.cluster.names_of(&pop.topic).await else { return };
     names.extend(route.entries.iter().map(|entry| Arc::clone(entry.broker.name())));
-    let header = NotificationRequestHeader {
-        consumer_group: pop.consumer_group.clone(),
-        topic: pop.topic.clone(),
-        queue_id: pop.queue_id,
-        ..NotificationRequestHeader::default()
-    };
-    let request =
-        |step| RemotingCommand::request_with(RequestCode::Notification, &header).with_ext(BEGIN, step);
-    let ask_all = || join_all(names.iter().map(|name| client.order(name, request(ASK))).collect::<Vec<_>>());
-    let is_new = |response: &Outcome<RemotingCommand>| {
-        response.as_ref().is_ok_and(|response| response.ext_fields.get(HAS_BEGUN) != Some("true"))
-    };
-    // The second round shows that the group had begun nowhere when the logs had the ends of the first.
-    let ends = ask_all().await;
-    if ends.iter().all(is_new) && ask_all().await.iter().all(is_new) {
-        let mut marks = Vec::new();
-        for (name, response) in names.iter().zip(ends.iter().flatten()) {
-            let end = response.ext_fields.get(LOG_END).unwrap_or_default();
-            marks.push(client.order(name, request(MARK).with_ext(LOG_END, end)));
-        }
-        join_all(marks).await;
-    }
+    let call = |name: &Arc<str>, request| client.order(name, request).map(Result::ok);
+    mark_if_new(&Vec::from_iter(names), (pop.consumer_group.as_str(), pop.topic.as_str()), call).await;
 }
 
 fn found(response: RemotingCommand, broker: &Upstream, asked: &Pop) -> Outcome<Option<Popped>> {

@@ -7,9 +7,10 @@ use tokio::runtime::Handle;
 
 use crate::admin;
 use crate::auth::{self, AuthRequests};
+use crate::beginning::{Beginnings, OtherNames, StartOffsets};
 use crate::client::{
     self, ClientLists, ForwardedRequests, HeartbeatRequests, LOCK_FILE, LockFile, LockRequests,
-    OffsetRequests, PeerConsumers, StartOffsets,
+    OffsetRequests, PeerConsumers,
 };
 use crate::feature::Feature;
 use crate::lite::{self, LiteParts, LiteService};
@@ -29,21 +30,19 @@ use crate::transaction;
 /// the handlers' state end with `tasks`.
 pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestTable {
     let send_backs = send_back(parts);
-    let popper = popper(parts, Arc::clone(&send_backs));
+    let topics = || Arc::clone(&parts.topic_writer);
+    let others = OtherNames::new(topics(), Arc::clone(&parts.identity.broker), &parts.network);
+    let beginnings = Beginnings::new(topics(), Arc::clone(&parts.groups), Arc::clone(&others));
+    let popper = popper(parts, Arc::clone(&send_backs), &beginnings);
     let lite = LiteService::start(lite_parts(parts, Arc::clone(&send_backs)), tasks);
     let timers = Arc::clone(&parts.timers);
     pop::start_reviving(tasks, &popper, &parts.writer, move || timers.figures().delivered_before_ms);
-    let start_offsets = StartOffsets::start(
-        Arc::clone(&parts.topic_writer),
-        Arc::clone(&parts.group_writer),
-        Arc::clone(&parts.identity.broker),
-        &parts.network,
-        tasks,
-    );
+    let start_offsets = StartOffsets::start(topics(), Arc::clone(&parts.group_writer), others, tasks);
+    let (puller, queries) = (puller(parts, &beginnings), queries(parts, &beginnings));
     let subjects = [
         admin::rows(parts, &start_offsets),
-        client_rows(parts, tasks),
-        message::rows(&send_requests(parts, &start_offsets), &send_backs, &puller(parts), &queries(parts)),
+        client_rows(parts, &beginnings, tasks),
+        message::rows(&send_requests(parts, &start_offsets), &send_backs, &puller, &queries),
         pop::rows(&popper, &assignments(parts)).into_iter().map(|row| lite::share_row(&lite, row)).collect(),
         lite.rows(),
         timer::rows(&recalls(parts)),
@@ -54,8 +53,9 @@ pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestT
     RequestTable::new(subjects.into_iter().flatten().collect())
 }
 
-fn client_rows(parts: &BrokerParts, tasks: &daemon::Tasks) -> Vec<Row> {
+fn client_rows(parts: &BrokerParts, beginnings: &Arc<Beginnings>, tasks: &daemon::Tasks) -> Vec<Row> {
     let heartbeats = HeartbeatRequests {
+        beginnings: Arc::clone(beginnings),
         refusals: Arc::clone(&parts.refusals),
         relayed: Arc::clone(&parts.relayed_clients),
         clients: Arc::clone(&parts.clients),
@@ -71,6 +71,8 @@ fn client_rows(parts: &BrokerParts, tasks: &daemon::Tasks) -> Vec<Row> {
         runtime: parts.of_locks.clone(),
     };
     let offsets = OffsetRequests {
+        beginnings: Arc::clone(beginnings),
+        tasks: Handle::current(),
         clients: Arc::clone(&parts.clients),
         topics: Arc::clone(&parts.topics),
         groups: Arc::clone(&parts.group_writer),
@@ -162,8 +164,9 @@ fn send_back(parts: &BrokerParts) -> Arc<SendBack> {
     })
 }
 
-fn puller(parts: &BrokerParts) -> Arc<Puller> {
+fn puller(parts: &BrokerParts, beginnings: &Arc<Beginnings>) -> Arc<Puller> {
     Puller::new(PullerParts {
+        beginnings: Arc::clone(beginnings),
         replicas: OtherReplicas::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
         backlog_reads: Arc::clone(&parts.backlog_reads),
         topics: Arc::clone(&parts.topics),
@@ -181,8 +184,9 @@ fn puller(parts: &BrokerParts) -> Arc<Puller> {
     })
 }
 
-fn queries(parts: &BrokerParts) -> Arc<MessageQueries> {
+fn queries(parts: &BrokerParts, beginnings: &Arc<Beginnings>) -> Arc<MessageQueries> {
     Arc::new(MessageQueries {
+        beginnings: Arc::clone(beginnings),
         offsets: Arc::clone(&parts.offsets),
         topics: Arc::clone(&parts.topics),
         store: Arc::clone(&parts.store),
@@ -215,8 +219,9 @@ fn tiered_parts(parts: &BrokerParts) -> TieredParts {
     }
 }
 
-fn popper(parts: &BrokerParts, dead_letters: Arc<SendBack>) -> Arc<Popper> {
+fn popper(parts: &BrokerParts, dead_letters: Arc<SendBack>, beginnings: &Arc<Beginnings>) -> Arc<Popper> {
     Popper::new(PopperParts {
+        beginnings: Arc::clone(beginnings),
         backlog_reads: Arc::clone(&parts.backlog_reads),
         clients: Arc::clone(&parts.clients),
         broker: Arc::clone(&parts.identity.broker),

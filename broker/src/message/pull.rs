@@ -20,8 +20,10 @@ use tokio::runtime::Handle;
 use super::backlog_reads::BacklogReads;
 use super::filter_memory::{FilterMemory, LongFilter};
 use super::long_polling::LongPolling;
+use super::pull_check::ALL;
 use super::pull_codes::{code_of, code_on_slave};
 use super::pull_reply::Pulled;
+use crate::beginning::Beginnings;
 use crate::client::{Clients, FilterOf, Subscription, Wanted};
 use crate::config::LiveConfig;
 use crate::consumer_group::{Group, GroupWriter};
@@ -48,6 +50,7 @@ pub(crate) struct PullerParts {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) groups: Arc<GroupWriter>,
     pub(crate) offsets: Arc<OffsetTable>,
+    pub(crate) beginnings: Arc<Beginnings>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) replicas: OtherReplicas,
     pub(crate) store: Arc<MessageStore>,
@@ -203,11 +206,10 @@ impl Puller {
             Some(queue) => (queue.min_offset()..queue.max_offset()).contains(&offset),
             None => offset < store.max_offset(topic, queue) && offset >= store.min_offset(topic, queue),
         };
-        let mixed = self.parts.clients.mixed_read(
-            &header.consumer_group,
-            topic,
-            FilterOf::Connection(caller.number()),
-        );
+        let (clients, number) = (&self.parts.clients, caller.number());
+        let mixed = clients
+            .mixed_read(consumer.group, topic, FilterOf::Connection(number))
+            .or_else(|| clients.retry_read(consumer.group, topic, number, &ALL));
         is_kept
             && mixed.is_none_or(|mixed| !mixed.is_for_leader())
             && (header.sys_flag & sys_flag::pull::SUBSCRIPTION != 0
@@ -252,6 +254,7 @@ impl Puller {
                 }
                 None => {}
             }
+            self.record_first_offset(&pull);
             let membership = || parts.clients.membership(group, pull.reply.caller());
             if let Some(offset) = pull.commit
                 && parts
@@ -260,8 +263,6 @@ impl Puller {
                     .unwrap_or(false)
             {
                 parts.offsets.note(group, topic, queue, offset);
-            } else {
-                self.record_first_offset(&pull);
             }
         }
         if self.is_far(&pull) { self.run_elsewhere(pull, Self::run) } else { self.run(pull) }

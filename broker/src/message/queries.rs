@@ -13,6 +13,7 @@ use runtime::Pool;
 use store::{KeyQuery, KeyScope, MessageStore, StoreError};
 
 use super::purges::Purges;
+use crate::beginning::Beginnings;
 use crate::client::Clients;
 use crate::config::LiveConfig;
 use crate::consumer_offset::OffsetTable;
@@ -29,6 +30,7 @@ const UNITS_MAX: usize = 1_000;
 
 /// What message queries need.
 pub(crate) struct MessageQueries {
+    pub(crate) beginnings: Arc<Beginnings>,
     pub(crate) store: Arc<MessageStore>,
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) offsets: Arc<OffsetTable>,

@@ -33,13 +33,18 @@ fn queue(queries: &MessageQueries, request: &Request, topic: &str, id: i32) -> R
     queue_id(queries.topics.queue_of(&request.command, topic, id)?)
 }
 
+/// A consumer asks for the end, or for a time, in order to begin there. It must not pass a message that it is owed.
+fn for_client(queries: &MessageQueries, request: &Request, queue: (&str, u32), offset: i64) -> i64 {
+    let offset = queries.beginnings.limit_asked(&request.caller, queue, offset);
+    queries.offsets.answer_asked(&queries.store, &request.caller, queue, offset)
+}
+
 /// GET_MAX_OFFSET.
 fn max(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let header: GetMaxOffsetRequestHeader = request.header()?;
     let queue = queue(queries, request, &header.topic, header.queue_id)?;
     let offset = signed(queries.store.show_max_offset(&header.topic, queue)?);
-    let offset =
-        queries.offsets.answer_asked(&queries.store, &request.caller, (header.topic.as_str(), queue), offset);
+    let offset = for_client(queries, request, (header.topic.as_str(), queue), offset);
     Ok(success().with_header(&GetMaxOffsetResponseHeader { offset }))
 }
 
@@ -65,8 +70,7 @@ fn by_time(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let queue = queue(queries, request, &header.topic, header.queue_id)?;
     let offset = queries.store.offset_by_time(&header.topic, queue, header.timestamp, boundary)?;
     let offset = signed(offset.min(queries.store.show_max_offset(&header.topic, queue)?));
-    let offset =
-        queries.offsets.answer_asked(&queries.store, &request.caller, (header.topic.as_str(), queue), offset);
+    let offset = for_client(queries, request, (header.topic.as_str(), queue), offset);
     Ok(success().with_header(&SearchOffsetResponseHeader { offset }))
 }
 

@@ -8,7 +8,6 @@ mod answer;
 mod answer_requests;
 mod assignment;
 mod batch_ack;
-mod beginnings;
 mod budget;
 mod claimed;
 mod clock_jump;
@@ -16,6 +15,7 @@ mod copies;
 mod dead_letters;
 mod feature;
 mod fetch;
+mod first_pop;
 mod floor;
 mod forwards;
 mod handle_check;
@@ -54,7 +54,6 @@ pub(crate) use answer_requests::{
     store_dead_letter,
 };
 pub(crate) use assignment::Assignments;
-pub(crate) use beginnings::{ASK, BEGIN, HAS_BEGUN, LOG_END, MARK, MARKED};
 pub(crate) use claimed::delivered_again;
 pub(crate) use feature::PopFeature;
 pub(crate) use floor::is_waiting;

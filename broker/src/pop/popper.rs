@@ -14,14 +14,15 @@ use remoting::Reservation;
 use runtime::{Pool, Runtime, of_process};
 use store::MessageStore;
 
-use super::beginnings::{Begin, Marks};
 use super::claimed::Found;
+use super::first_pop::Begin;
 use super::owner::InFlight;
 use super::popped::{Delivered, Popped};
 use super::redelivery::Redeliveries;
 use super::table::PopTable;
 use super::tags::Tags;
 use super::waiting::Waiting;
+use crate::beginning::Beginnings;
 use crate::client::{Clients, FilterOf, Wanted};
 use crate::clock_advance::ClockAdvance;
 use crate::config::LiveConfig;
@@ -55,6 +56,7 @@ pub(crate) struct PopperParts {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) groups: Arc<GroupWriter>,
     pub(crate) offsets: Arc<OffsetTable>,
+    pub(crate) beginnings: Arc<Beginnings>,
     pub(crate) table: Arc<PopTable>,
     pub(crate) waiting: Arc<Waiting>,
     pub(crate) in_flight: Arc<InFlight>,
@@ -83,7 +85,6 @@ pub(crate) struct Popper {
     pub(super) parts: PopperParts,
     /// Rotates the queue at which a pop begins.
     pub(super) turn: AtomicUsize,
-    pub(super) marks: Marks,
 }
 
 /// A pop that passed its checks.
@@ -160,7 +161,7 @@ enum Looked {
 
 impl Popper {
     pub(crate) fn new(parts: PopperParts) -> Arc<Self> {
-        let popper = Arc::new(Self { parts, turn: AtomicUsize::new(0), marks: Marks::default() });
+        let popper = Arc::new(Self { parts, turn: AtomicUsize::new(0) });
         popper.parts.waiting.attach(&popper);
         popper
     }
@@ -238,10 +239,7 @@ impl Popper {
             self.begin_light_queue_again(pop);
             return Looked::IsServed;
         }
-        if self.needs_other_names(&pop) {
-            return pop.served(Ok(Popped::NewGroup));
-        }
-        let Some(pop) = self.save_beginning(pop) else { return Looked::IsServed };
+        let Some(pop) = self.prepare_beginning(pop) else { return Looked::IsServed };
         let Some(pop) = self.send_to_resets(pop, now_ms) else { return Looked::IsServed };
         match self.repeat(&pop, now_ms) {
             Ok(None) => {}

@@ -4,10 +4,10 @@ use progress::revive_queue;
 use protocol::header::{NotificationResponseHeader, PopMessageResponseHeader};
 use protocol::{RemotingCommand, ResponseCode, Text, own_fields};
 
-use super::beginnings::HAS_BEGUN;
 use super::popped::{Delivered, Popped};
 use super::proxied::{ProxiedReceive, SUPERSEDED};
 use super::receipt_fields::Receipts;
+use crate::beginning::HAS_BEGUN;
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::request::{Caller, Reply, Request, Responder, signed, success};

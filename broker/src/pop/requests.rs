@@ -14,12 +14,13 @@ use protocol::{RemotingCommand, RequestCode, Text};
 
 use super::answer_requests::{acknowledge, forward_to_dead_letters, hide};
 use super::batch_ack;
-use super::beginnings::{BEGIN, Begin};
+use super::first_pop::Begin;
 use super::leases::held_messages;
 use super::owner::{DeliveryOwner, HeldMessage, Target};
 use super::popper::Popper;
 use super::proxied::ProxiedReceive;
 use super::reply::{answer_notification, answer_pop, responder};
+use crate::beginning::BEGIN;
 use crate::client::relay;
 use crate::log::LogError;
 use crate::request::{self, Access, Reply, Request, Row, Run, success};
@@ -112,7 +113,11 @@ fn notify(popper: &Arc<Popper>, request: Request, reply: Reply) {
         Err(error) => return reply.answer(Err(error.into())),
     };
     if request.command.ext_fields.contains(BEGIN) {
-        return reply.answer(popper.prepare_beginning(&request, &header.consumer_group, &header.topic));
+        return reply.answer(popper.parts.beginnings.respond(
+            &request.command,
+            &header.consumer_group,
+            &header.topic,
+        ));
     }
     let asked = PopMessageRequestHeader {
         consumer_group: header.consumer_group,

@@ -9,7 +9,7 @@ use protocol::header::PopMessageRequestHeader;
 use protocol::perm;
 use runtime::of_process;
 
-use super::beginnings::Begin;
+use super::first_pop::Begin;
 use super::popped::Popped;
 use super::popper::{Pop, Popper};
 use super::tags::Tags;

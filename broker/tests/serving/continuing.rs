@@ -109,6 +109,10 @@ async fn a_group_that_pulls_begins_an_added_queue_at_its_first_message_and_a_new
     client.send("TopicA", 0, "last", "").await;
     for (group, offset, begin) in [("G", 1, Some(1)), ("New", 2, None)] {
         client.consume("c1", group, "TopicA", "*").await;
+        // As every client does, a new group asks before it commits.
+        if begin.is_none() {
+            client.offset(group, "TopicA", None).await;
+        }
         assert_eq!(client.commit(group, "TopicA", 0, offset).await, 0);
         let (consumer_group, topic) = (group.into(), "TopicA".into());
         let header = QueryConsumerOffsetRequestHeader {

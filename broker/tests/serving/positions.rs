@@ -148,6 +148,93 @@ async fn a_new_group_that_has_begun_in_an_idle_queue_gets_no_old_messages_of_the
     stop(broker).await;
 }
 
+/// The response to a client that asks about queue 1.
+async fn in_second_queue(client: &Client, code: RequestCode) -> Option<i64> {
+    let request = RemotingCommand::request(code).with_ext("consumerGroup", "G").with_ext("topic", "TopicA");
+    client.call(request.with_ext("queueId", "1")).await.ext_fields.get("offset")?.parse().ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_push_consumer_that_asks_for_the_end_chooses_for_the_other_queues() {
+    use ConsumeFromWhere::{ConsumeFromFirstOffset, ConsumeFromLastOffset, ConsumeFromTimestamp};
+    use ConsumeType::{ConsumeActively, ConsumePassively};
+    for (kind, from, expected) in [
+        (ConsumePassively, ConsumeFromLastOffset, Some(3)),
+        (ConsumePassively, ConsumeFromFirstOffset, None),
+        (ConsumePassively, ConsumeFromTimestamp, None),
+        (ConsumeActively, ConsumeFromLastOffset, None),
+    ] {
+        let (world, broker, client) = World::serving(&[]).await;
+        three_old(&client, 1).await;
+        join(&client, "G", |data| (data.consume_type, data.consume_from_where) = (kind, from)).await;
+        assert_eq!(client.offset("G", "TopicA", None).await, (0, Some(0)));
+        client.pull("G", "TopicA", 0, 0).await;
+        send(&client, 1, 2).await;
+        let other = world.client();
+        assert_eq!(
+            in_second_queue(&other, RequestCode::QueryConsumerOffset).await,
+            expected,
+            "{kind:?} {from:?}"
+        );
+        // A member that chooses the end gets that of the group's beginning. Other requests get the present one.
+        assert_eq!(in_second_queue(&client, RequestCode::GetMaxOffset).await, Some(5));
+        if expected.is_none() {
+            assert_eq!(in_second_queue(&other, RequestCode::GetMaxOffset).await, Some(3));
+        }
+        assert_eq!(in_second_queue(&other, RequestCode::GetMaxOffset).await, Some(5));
+        stop(broker).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_adds_a_topic_begins_it_although_it_is_assigned_no_queue() {
+    let (world, broker, old) = World::serving(&[]).await;
+    three_old(&old, 1).await;
+    let new = world.client();
+    for (client, id, topics) in [(&old, "old", &["Filler"][..]), (&new, "new", &["Filler", "TopicA"][..])] {
+        let mut data = consumer(id, "G", "%RETRY%G", "*", 1);
+        let member = &mut data.consumer_data_set[0];
+        member.consume_from_where = ConsumeFromWhere::ConsumeFromLastOffset;
+        for topic in topics {
+            let mut of_topic = consumer(id, "G", topic, "*", 1).consumer_data_set.remove(0);
+            member.subscription_data_set.append(&mut of_topic.subscription_data_set);
+        }
+        assert_eq!(broker.parts().offsets.len(), 0);
+        client.heartbeat(&data).await;
+        pass(SECOND).await;
+    }
+    send(&old, 1, 2).await;
+    pass(60 * SECOND).await;
+    assert_eq!(in_second_queue(&world.client(), RequestCode::QueryConsumerOffset).await, Some(3));
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broker_that_has_forgotten_where_a_group_began_repeats_its_unread_queues() {
+    let (mut world, broker, client) = World::serving(&[]).await;
+    three_old(&client, 1).await;
+    client.offset("G", "TopicA", None).await;
+    client.pull("G", "TopicA", 0, 0).await;
+    pass(6 * SECOND).await;
+    world.kill(broker).await;
+    let broker = world.start(&[]).await;
+    assert_eq!(in_second_queue(&world.client(), RequestCode::QueryConsumerOffset).await, Some(1));
+    stop(broker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_question_without_a_pull_begins_no_group() {
+    let (_world, broker, client) = World::serving(&[]).await;
+    three_old(&client, 1).await;
+    assert_eq!(in_second_queue(&client, RequestCode::QueryConsumerOffset).await, None);
+    send(&client, 1, 2).await;
+    pass(11 * SECOND).await;
+    assert_eq!(broker.parts().offsets.len(), 0);
+    assert_eq!(in_second_queue(&client, RequestCode::QueryConsumerOffset).await, None);
+    assert_eq!(in_second_queue(&client, RequestCode::GetMaxOffset).await, Some(5));
+    stop(broker).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_follower_leaves_a_first_pull_to_its_leader() {
     let trio = Trio::start(&[]).await;

@@ -2,14 +2,14 @@
 //!
 //! Always true: the clients that have asked are forgotten when the leader changes, because their first pulls may have gone elsewhere.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use parking_lot::Mutex;
 
 use super::Consumer;
 
-/// The most entries of each kind. With one more, all are forgotten.
+/// The most entries. With one more, all are forgotten.
 const ENTRIES_MAX: usize = 500_000;
 
 /// Keeps only hashes of names, so that a client which asks about many queues takes little memory.
@@ -17,8 +17,6 @@ const ENTRIES_MAX: usize = 500_000;
 pub(crate) struct FirstPulls {
     /// The clients that have asked for an offset which their group lacks, with the offset of the response, if that had one.
     asked: Mutex<HashMap<u64, Option<i64>>>,
-    /// The offsets that this process has recorded.
-    recorded: Mutex<HashSet<u64>>,
 }
 
 impl FirstPulls {
@@ -45,20 +43,6 @@ impl FirstPulls {
     pub(super) fn forget_expected(&self) {
         self.asked.lock().clear();
     }
-
-    /// Remembers that a group's offset comes from its first pull.
-    pub(crate) fn note_recorded(&self, group: &str, topic: &str, queue: u32, offset: i64) {
-        let mut recorded = self.recorded.lock();
-        if recorded.len() >= ENTRIES_MAX {
-            recorded.clear();
-        }
-        recorded.insert(hash_of((group, topic, queue, offset)));
-    }
-
-    /// Whether this process has recorded this offset, so that the group has begun in the queue since the process started.
-    pub(crate) fn has_recorded(&self, group: &str, topic: &str, queue: u32, offset: i64) -> bool {
-        self.recorded.lock().contains(&hash_of((group, topic, queue, offset)))
-    }
 }
 
 /// The address identifies a client, also in a request that a follower has forwarded.
@@ -66,7 +50,8 @@ fn key_of(Consumer { group, topic, queue, caller }: Consumer<'_>) -> u64 {
     hash_of((caller.address(), group, topic, queue))
 }
 
-fn hash_of(value: impl Hash) -> u64 {
+/// Stands for names in a table that must stay small.
+pub(crate) fn hash_of(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()

@@ -48,6 +48,13 @@ impl OffsetTable {
         self.with_place(group, topic, queue, QueueOffset::newest).filter(|offset| *offset != NONE)
     }
 
+    /// Whether the group has a noted or committed offset in any queue of the topic.
+    pub(crate) fn has_any(&self, group: &str, topic: &str) -> bool {
+        let groups = self.groups.read();
+        let queues = groups.get(group).and_then(|topics| topics.get(topic));
+        queues.is_some_and(|queues| queues.values().any(|place| place.newest() != NONE))
+    }
+
     /// Takes the oldest notes; the result is empty when there are none. The next calls take the rest. Notes of groups that
     /// are not `accepted` are dropped.
     pub(crate) fn take_noted(&self, accepted: impl Fn(&str) -> bool) -> Vec<Change> {

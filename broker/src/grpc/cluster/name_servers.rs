@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use diagnostics::LOST_BROKERS;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -20,6 +21,7 @@ use remoting::{NoRequests, RemotingClient};
 use runtime::of_process;
 
 use super::{Cluster, Upstream};
+use crate::beginning::lost_in;
 use crate::config::LiveConfig;
 
 /// How long a name server may take.
@@ -148,22 +150,25 @@ impl NameServers {
 }
 
 impl Cluster {
-    /// The broker names that any name server lists for a topic. `None` unless all answer: one that has just started lacks some names.
+    /// The broker names that any name server lists for a topic. `None` unless all answer, because one that has just
+    /// started lacks some names, and `None` if one knows of a further name that is down.
     pub(in crate::grpc) async fn names_of(&self, topic: &str) -> Option<BTreeSet<Arc<str>>> {
         let ask = |address: String| async move {
-            let response =
-                self.name_servers.client.call(&address, route_request(topic), RESPONSE_WITHIN).await.ok()?;
-            match response.response_code()? {
-                ResponseCode::Success => Some(TopicRouteData::decode(&response.body).ok()?.broker_datas),
-                ResponseCode::TopicNotExist => Some(Vec::new()),
-                _ => None,
-            }
+            let request = route_request(topic).with_ext(LOST_BROKERS, "true");
+            let response = self.name_servers.client.call(&address, request, RESPONSE_WITHIN).await.ok()?;
+            let brokers = match response.response_code()? {
+                ResponseCode::Success => TopicRouteData::decode(&response.body).ok()?.broker_datas,
+                ResponseCode::TopicNotExist => Vec::new(),
+                _ => return None,
+            };
+            Some((brokers, lost_in(&response)))
         };
         let asked: Vec<_> = self.name_servers.addresses().await.into_iter().map(ask).collect();
-        let listed: Vec<_> = join_all(asked).await.into_iter().collect::<Option<_>>()?;
+        let (listed, lost): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().collect::<Option<_>>()?;
         let learn =
             |broker: &BrokerData| Arc::clone(self.learn(&broker.broker_name, &broker.broker_addrs).name());
-        Some(listed.iter().flatten().map(learn).collect())
+        let names: BTreeSet<Arc<str>> = listed.iter().flatten().map(learn).collect();
+        lost.iter().flatten().all(|name| names.contains(name.as_str())).then_some(names)
     }
 
     /// Learns the broker names of this endpoint's cluster. Waits only for the first list, or while no broker is known.

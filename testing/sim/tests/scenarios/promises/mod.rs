@@ -4,4 +4,5 @@ mod change_filter;
 mod full_disk;
 mod guarantees;
 mod message_kinds;
+mod new_consumer_group;
 mod parked_transactions;

@@ -1,5 +1,5 @@
-//! Gives start offsets to the groups of a topic that is new on this broker name, and that they consume on another one
-//! (docs/adr/0100-first-offsets.md). A group that is stopped now would later begin the new queues at their ends.
+//! Gives start offsets to the groups of a topic that is new on this broker name, and that they have begun on another one. Retention then
+//! keeps their messages before any of their consumers has arrived here.
 //!
 //! Always true: the creation of a topic never fails because of another broker name. A name that does not respond is asked again until
 //! it has, and then no more. Only RocketMQ's own requests are sent, so the other name may be RocketMQ's.
@@ -9,27 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::Tasks;
-use diagnostics::{GroupsByTopic, LOST_BROKERS};
-use net::Network;
+use diagnostics::GroupsByTopic;
 use parking_lot::Mutex;
 use protocol::body::{
-    Body, ConsumerOffsetSerializeWrapper, GroupList, SubscriptionGroupWrapper, TopicRouteData,
+    Body, ConsumerOffsetSerializeWrapper, GroupList, SubscriptionGroupWrapper, TopicConfig,
 };
-use protocol::header::{QueryTopicConsumeByWhoRequestHeader, route_request};
+use protocol::header::QueryTopicConsumeByWhoRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
-use remoting::{NoRequests, RemotingClient};
-use serde::de::IgnoredAny;
 use tokio::sync::Notify;
 
-use super::offset_requests::is_young;
+use super::beginnings::is_young;
+use super::other_names::{Failure, OtherNames};
 use crate::consumer_group::{GroupWriter, is_system_group};
 use crate::error::BrokerError;
 use crate::topic::TopicWriter;
 
 /// How long the creation of a topic waits for the offsets. Its queues stay young for much longer, so groups begin at 0 meanwhile.
 const GIVEN_WITHIN: Duration = Duration::from_secs(1);
-/// How long a name server or a broker may take. A table of offsets can be large.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 /// The time until a broker name that has not responded is asked again.
 const RETRY: Duration = Duration::from_secs(10);
 /// The most groups that one change creates.
@@ -38,23 +34,12 @@ const GROUPS_AT_ONCE_MAX: usize = 1_000;
 /// Topic → the broker names that need not be asked about it any more.
 type NewTopics = BTreeMap<String, BTreeSet<String>>;
 
-/// Why the groups of a broker name have not got their offsets.
-#[derive(Debug)]
-enum Failure {
-    /// It may respond later.
-    Unavailable,
-    /// It would refuse again, for this reason.
-    Refused(String),
-}
-
 /// Asks the other broker names of new topics for their groups.
 #[derive(Debug)]
 pub(crate) struct StartOffsets {
     topics: Arc<TopicWriter>,
     groups: Arc<GroupWriter>,
-    broker: Arc<str>,
-    name_servers: RemotingClient,
-    brokers: RemotingClient,
+    others: Arc<OtherNames>,
     /// At most one entry for each topic of this broker.
     unfinished: Mutex<NewTopics>,
     added: Notify,
@@ -64,39 +49,38 @@ impl StartOffsets {
     pub(crate) fn start(
         topics: Arc<TopicWriter>,
         groups: Arc<GroupWriter>,
-        broker: Arc<str>,
-        network: &Network,
+        others: Arc<OtherNames>,
         tasks: &Tasks,
     ) -> Arc<Self> {
-        let config = topics.config.get();
-        let client = |network| RemotingClient::new(config.client_config(), network, Arc::new(NoRequests));
-        let service = Arc::new(Self {
-            name_servers: client(network.clone()),
-            brokers: client(network.among_members()),
-            topics,
-            groups,
-            broker,
-            unfinished: Mutex::default(),
-            added: Notify::new(),
-        });
+        let service =
+            Arc::new(Self { topics, groups, others, unfinished: Mutex::default(), added: Notify::new() });
         tasks.until_stopped("start offsets", Arc::clone(&service).keep_asking());
         service
     }
 
-    /// Called after an administrator has created or changed these topics.
+    /// The topics that would be created, or get more queues, with these configurations. No other change moves a table.
+    pub(crate) fn growing(&self, configs: &[TopicConfig]) -> Vec<String> {
+        let grows = |config: &&TopicConfig| {
+            let queues = i64::from(config.read_queue_nums.max(config.write_queue_nums));
+            self.topics.table.get(&config.topic_name).is_none_or(|known| i64::from(known.queues()) < queues)
+        };
+        configs.iter().filter(grows).map(|config| config.topic_name.clone()).collect()
+    }
+
+    /// Called after an administrator has made these topics grow.
     pub(crate) async fn give(&self, names: Vec<String>) {
         let mut topics = self.new_among(names);
         let _ = tokio::time::timeout(GIVEN_WITHIN, self.ask_all(&mut topics)).await;
         self.finish_later(topics);
     }
 
-    /// The same for a topic that a send has created. The send does not wait.
+    /// Called after a send has created a topic. The send does not wait.
     pub(crate) fn give_later(&self, name: String) {
         self.finish_later(self.new_among(vec![name]));
     }
 
-    /// The topics in which every group without an offset would still begin at the first message. So a repeated command completes
-    /// one that was interrupted, and a change of an old topic gives no group its old messages.
+    /// The topics in which every group without an offset would still begin at the first message. More queues in an old topic give
+    /// no group its old messages.
     fn new_among(&self, mut names: Vec<String>) -> NewTopics {
         let TopicWriter { table, store, config, .. } = &*self.topics;
         let config = config.get();
@@ -105,7 +89,7 @@ impl StartOffsets {
             let is_of_application = !topic::is_system(name) && !topic::is_retry(name) && !topic::is_dlq(name);
             is_of_application && (0..queues).all(|queue| is_young(store, &config, name, queue))
         });
-        names.into_iter().map(|name| (name, BTreeSet::from([self.broker.to_string()]))).collect()
+        names.into_iter().map(|name| (name, BTreeSet::new())).collect()
     }
 
     fn finish_later(&self, mut topics: NewTopics) {
@@ -135,11 +119,12 @@ impl StartOffsets {
             return;
         }
         // A name that is down is in no route, and may have any of the topics.
-        let Some(lost) = self.lost_names().await else { return };
+        let Some(lost) = self.others.lost().await else { return };
         let mut by_broker = BTreeMap::<String, (String, Vec<String>)>::new();
         for (name, asked) in &*topics {
-            let Some(route) = self.route(name).await else { return };
-            for (broker, address) in route.into_iter().filter(|(broker, _)| !asked.contains(broker)) {
+            let Some(route) = self.others.route(name).await else { return };
+            for (broker, address) in route.addresses.into_iter().filter(|(broker, _)| !asked.contains(broker))
+            {
                 by_broker.entry(broker).or_insert_with(|| (address, Vec::new())).1.push(name.clone());
             }
         }
@@ -234,51 +219,11 @@ impl StartOffsets {
         address: &str,
         request: RemotingCommand,
     ) -> Result<B, Failure> {
-        let config = self.topics.config.get();
-        if config.auth.is_closed() && config.auth.credentials().is_none() {
-            return Err(Failure::Refused("innerClientAuthenticationCredentials is not set".to_owned()));
-        }
-        let response = self.brokers.call(address, request, ANSWERED_WITHIN).await;
-        let response = response.map_err(|_| Failure::Unavailable)?;
-        match response.response_code() {
-            Some(ResponseCode::Success) => {}
-            Some(ResponseCode::NoPermission | ResponseCode::RequestCodeNotSupported) => {
-                return Err(Failure::Refused(response.remark.unwrap_or_default()));
-            }
-            _ => return Err(Failure::Unavailable),
+        let response = self.others.call(address, request).await?;
+        if ResponseCode::Success != response.code {
+            return Err(Failure::Unavailable);
         }
         let decode = move || B::decode(&response.body).map_err(|error| Failure::Refused(error.to_string()));
         self.topics.runtime.blocking(decode).await
-    }
-
-    /// The broker names that a name server knows to be down. RocketMQ's name servers know none.
-    async fn lost_names(&self) -> Option<BTreeSet<String>> {
-        let request =
-            RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true");
-        let responses = self.ask_name_servers(request).await?;
-        let lists = responses.iter().filter_map(|response| response.ext_fields.get(LOST_BROKERS));
-        let lists = lists.filter_map(|list| serde_json::from_str::<BTreeMap<String, IgnoredAny>>(list).ok());
-        Some(lists.flat_map(BTreeMap::into_keys).collect())
-    }
-
-    /// The broker names of a topic, each with the address of its master, or else of a slave.
-    async fn route(&self, name: &str) -> Option<BTreeMap<String, String>> {
-        let responses = self.ask_name_servers(route_request(name)).await?;
-        let routes = responses.iter().filter_map(|response| TopicRouteData::decode(&response.body).ok());
-        let brokers = routes.flat_map(|route| route.broker_datas);
-        Some(
-            brokers
-                .filter_map(|data| Some((data.broker_name, data.broker_addrs.into_values().next()?)))
-                .collect(),
-        )
-    }
-
-    /// The responses of the name servers that answer registrations; `None` if one of them fails, or if all are down.
-    async fn ask_name_servers(&self, request: RemotingCommand) -> Option<Vec<RemotingCommand>> {
-        let mut responses = Vec::new();
-        for server in self.topics.registration.answering()? {
-            responses.push(self.name_servers.call(&server, request.clone(), ANSWERED_WITHIN).await.ok()?);
-        }
-        Some(responses)
     }
 }

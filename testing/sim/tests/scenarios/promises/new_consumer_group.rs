@@ -1,0 +1,108 @@
+//! `docs/operate/new-consumer-group.md`
+
+use protocol::body::{Body, SubscriptionGroupConfig};
+use protocol::{RemotingCommand, RequestCode};
+
+use crate::stage::*;
+
+everywhere!(
+    a_deployment_that_adds_an_old_topic_gets_all_later_messages,
+    a_deployment_that_adds_an_old_topic_gets_them_on_every_broker_name,
+    a_group_that_began_without_a_broker_name_skips_nothing_there,
+    a_group_skips_nothing_while_the_name_on_which_it_began_is_down,
+    a_change_that_adds_no_queue_copies_nothing_from_other_broker_names,
+);
+
+const REFUNDS: &str = "Refunds";
+
+/// Two broker names, each with two queues of `Orders`.
+async fn two_names(cell: Cell) -> Site {
+    let mut site = cell.start().await;
+    site.add_name(SECOND).await;
+    site.create_topic(ORDERS, 2).await;
+    pass(ROUTES).await;
+    site
+}
+
+/// The old member is assigned half of the topic's queues, and never reads them. All brokers restart before it leaves.
+async fn add_old_topic(mut site: Site, names: &[sim::world::Group]) {
+    let queues = 2 * names.len();
+    site.create_topic(REFUNDS, 2).await;
+    site.age_orders().await;
+    site.send(&numbered("old", queues)).await;
+    site.send(&numbered("last", queues)).await;
+    let old = site.consume(Consumer { topics: &[REFUNDS], ..Consumer::ALL }).await;
+    site.consume(Consumer { topics: &[ORDERS, REFUNDS], ..Consumer::ALL }).await;
+    // As in RocketMQ, a pop that asks for the end gets the last message of each queue.
+    site.expect(BILLING, &numbered("last", if site.cell.protocol == Protocol::Pull { 0 } else { queues }))
+        .await;
+    site.send(&numbered("new", 8)).await;
+    pass(SAVED).await;
+    for name in names {
+        site.stop_name(*name).await;
+        site.start_name(*name).await;
+    }
+    old.stop().await;
+    site.expect_with_duplicates(BILLING, &numbered("new", 8)).await;
+}
+
+async fn a_deployment_that_adds_an_old_topic_gets_all_later_messages(cell: Cell) {
+    add_old_topic(cell.start().await, &[FIRST]).await;
+}
+
+async fn a_deployment_that_adds_an_old_topic_gets_them_on_every_broker_name(cell: Cell) {
+    add_old_topic(two_names(cell).await, &[FIRST, SECOND]).await;
+}
+
+/// The group begins on the first name while the second is down, and stops.
+async fn begin_without_second(cell: Cell) -> Site {
+    let site = two_names(cell).await;
+    site.age_orders().await;
+    site.stop_name(SECOND).await;
+    let job = site.consume(Consumer::ALL).await;
+    pass(SAVED).await;
+    job.stop().await;
+    site
+}
+
+async fn a_group_that_began_without_a_broker_name_skips_nothing_there(cell: Cell) {
+    let mut site = begin_without_second(cell).await;
+    site.start_name(SECOND).await;
+    pass(ROUTES).await;
+    site.send(&numbered("new", 12)).await;
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, &numbered("new", 12)).await;
+}
+
+async fn a_group_skips_nothing_while_the_name_on_which_it_began_is_down(cell: Cell) {
+    let mut site = begin_without_second(cell).await;
+    site.stop_name(FIRST).await;
+    site.start_name(SECOND).await;
+    pass(ROUTES).await;
+    site.send(&numbered("new", 12)).await;
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, &numbered("new", 12)).await;
+}
+
+async fn a_change_that_adds_no_queue_copies_nothing_from_other_broker_names(cell: Cell) {
+    let site = two_names(cell).await;
+    let group = RemotingCommand::request(RequestCode::UpdateAndCreateSubscriptionGroup)
+        .with_body(SubscriptionGroupConfig::new(BILLING).encode());
+    let commit = RemotingCommand::request(RequestCode::UpdateConsumerOffset)
+        .with_ext("consumerGroup", BILLING)
+        .with_ext("topic", ORDERS)
+        .with_ext("queueId", "0")
+        .with_ext("commitOffset", "0");
+    for request in [group, commit] {
+        assert_eq!(site.try_ask(FIRST, request).await.expect("a response").code, 0);
+    }
+    for (queues, copied) in [(2, 0), (3, 3)] {
+        site.create_topic(ORDERS, queues).await;
+        let second = site.leader(SECOND).and_then(|machine| machine.broker()).expect("a leader");
+        assert_eq!(second.offsets.of(BILLING, ORDERS).len(), copied);
+    }
+    pass(ROUTES).await;
+    site.send(&numbered("new", 12)).await;
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, &numbered("new", 12)).await;
+}
