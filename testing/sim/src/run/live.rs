@@ -18,6 +18,7 @@ use workloads::history::{Event, FaultNote, Recorder, pair};
 use workloads::view::{ClusterView, Member, Probe};
 use workloads::workload::{Field, Kind, Run, Workload, administer, check_administration, observe};
 
+use super::added_topic::AddedTopic;
 use super::backlog::Backlog;
 use super::deletions::DeletionBound;
 use super::deployment::Deployment;
@@ -118,8 +119,10 @@ async fn live(scenario: &Scenario) -> Outcome {
     let emptying = (is_tiered && scenario.shape == Shape::Pair)
         .then(|| tokio::spawn(tiered::empty_lagging_slave(Arc::clone(&cluster))));
 
-    let mut witness = None;
+    let (mut witness, mut added) = (None, None);
     if scenario.threatens_copies {
+        let created = AddedTopic::new(&view, dice.fork("added topic"));
+        added = tokio::time::timeout(SERVES_WITHIN, created).await.ok();
         witness =
             tokio::time::timeout(SERVES_WITHIN, aging::age(&cluster, &view, dice.fork("age"))).await.ok();
     }
@@ -129,6 +132,7 @@ async fn live(scenario: &Scenario) -> Outcome {
         backlog = tokio::time::timeout(SERVES_WITHIN, begun).await.ok();
     }
     let witnessing = witness.as_ref().map(|witness| witness.start(&dice.fork("witness")));
+    let adding = added.as_ref().map(AddedTopic::start);
     let workload = scenario.workload.make();
     let views = scenario.shape.groups().map(|group| cluster.lock().view_of(group, &chance));
     let library = scenario.has_library.then(|| Library::start(views.collect()));
@@ -154,11 +158,12 @@ async fn live(scenario: &Scenario) -> Outcome {
         Some(deployment) => deployment.finish().await,
         None => Vec::new(),
     };
-    drop(witnessing);
+    drop((witnessing, adding));
     let mut of_copies = Vec::new();
-    if let Some(witness) = witness {
+    if let Some((witness, added)) = witness.zip(added) {
         of_copies.extend(aging::check_deleted(&cluster, 0, SERVES_WITHIN).await.err());
         of_copies.extend(witness.finish().await);
+        of_copies.extend(added.finish(SERVES_WITHIN).await.err());
     } else if let Some(backlog) = backlog {
         of_copies.extend(backlog.finish(&cluster, SERVES_WITHIN).await.err());
     } else if scenario.threatens_copies || scenario.has_backlog {

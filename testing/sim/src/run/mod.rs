@@ -1,5 +1,6 @@
 //! One run from its seed: a cluster, its load, its faults, and the verdict.
 
+mod added_topic;
 mod aging;
 mod archive;
 mod backlog;
