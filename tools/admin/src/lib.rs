@@ -13,6 +13,7 @@ mod call;
 pub mod change;
 mod command;
 mod commands;
+pub mod console_users;
 pub mod dead_letters;
 mod defaults;
 pub mod doctor;

@@ -17,7 +17,6 @@ mod metrics;
 mod pages;
 mod probe;
 mod refusal;
-mod role;
 #[cfg(test)]
 mod test_server;
 mod watch;

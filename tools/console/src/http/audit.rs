@@ -5,12 +5,12 @@
 
 use std::net::IpAddr;
 
+use admin::console_users::Role;
 use daemon::CONSOLE_AUDIT;
 use serde_json::{Map, Value};
 use tracing::Span;
 
 use crate::error::ConsoleError;
-use crate::role::Role;
 
 /// The fields that say what a request is about. They come first, because the log truncates a long line.
 const SUBJECTS: [&str; 6] = ["topic", "group", "name", "broker", "id", "text"];

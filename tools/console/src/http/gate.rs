@@ -8,13 +8,13 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use admin::console_users::Role;
 use hyper::header::{CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName, ORIGIN};
 use net::TrustedProxies;
 
 use crate::error::ConsoleError;
 use crate::http::audit;
 use crate::http::users::{User, Users};
-use crate::role::Role;
 
 /// The cookie that holds a session's token, before its port.
 const COOKIE_NAME: &str = "mqconsole";

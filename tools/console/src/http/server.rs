@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use admin::console_users::Role;
 use bytes::Bytes;
 use daemon::Tasks;
 use http_body_util::{BodyExt, Full, Limited};
@@ -32,7 +33,6 @@ use crate::http::question::Question;
 use crate::http::users::Users;
 use crate::http::web;
 use crate::pages;
-use crate::role::Role;
 
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -12,13 +12,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use admin::console_users::{Accounts, Role};
 use parking_lot::Mutex;
 
 use crate::error::ConsoleError;
 use crate::http::attempts::Attempts;
 use crate::http::audit;
-use crate::http::users_file::{Accounts, UsersFile};
-use crate::role::Role;
+use crate::http::users_file::UsersFile;
 
 /// How long a session lasts.
 const SESSION_MAX: Duration = Duration::from_secs(12 * 3600);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use admin::console_users::Role;
 use serde::Serialize;
 
 use crate::console::Console;
@@ -11,7 +12,6 @@ use crate::pages::overview::{TieredProcess, group_addresses, tiered, topic_count
 use crate::pages::sorting::{Key, sort};
 use crate::pages::topics::{Kind, own_names};
 use crate::pages::{Rows, part_of};
-use crate::role::Role;
 use crate::watch::{BrokerView, Event, Findings, Point, Statistics};
 
 #[derive(Debug, Serialize)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use admin::AdminError;
+use admin::console_users::Role;
 use admin::overlap::ask_all;
 use daemon::Properties;
 use protocol::{RemotingCommand, RequestCode};
@@ -13,7 +14,6 @@ use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::defaults::defaults;
-use crate::role::Role;
 use crate::watch::Findings;
 
 #[derive(Debug, Serialize)]

@@ -1,5 +1,6 @@
 //! The list of consumer groups, with their last polled state.
 
+use admin::console_users::Role;
 use admin::doctor::Finding;
 use admin::groups::connection_at;
 use serde::Serialize;
@@ -10,7 +11,6 @@ use crate::http::Question;
 use crate::pages::sorting::{Key, sort};
 use crate::pages::topics::contains;
 use crate::pages::{Rows, part_of};
-use crate::role::Role;
 use crate::watch::{GroupView, Point, is_system_group};
 
 /// One line of the list.

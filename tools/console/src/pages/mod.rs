@@ -37,6 +37,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use admin::change::{Change, Mode};
+use admin::console_users::Role;
 use admin::doctor::Scope;
 use protocol::ResponseCode;
 use serde::Serialize;
@@ -51,7 +52,6 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::Question;
 use crate::pages::directory::Masters;
-use crate::role::Role;
 use crate::watch::{Findings, now_ms};
 
 /// Rows of a table in one answer at most.

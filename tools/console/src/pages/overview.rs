@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use admin::console_users::Role;
 use diagnostics::Tiered;
 use serde::Serialize;
 
@@ -11,7 +12,6 @@ use crate::error::ConsoleError;
 use crate::pages::topics::{Kind, own_names};
 use crate::probe::Availability;
 use crate::refusal::cause;
-use crate::role::Role;
 use crate::watch::{ClusterView, Event, Findings, GroupView, Notice, Point};
 
 /// Groups that are shown here: those with the highest lag.

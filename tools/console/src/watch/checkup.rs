@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use admin::console_users::Role;
 use admin::doctor::{Finding, Options, Scope, Severity, Snapshot, collect, examine, headline};
 use serde::Serialize;
 
 use crate::console::Console;
-use crate::role::Role;
 use crate::watch::{ClusterView, now_ms};
 
 /// The least time between two checkups.

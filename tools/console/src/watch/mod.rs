@@ -18,6 +18,7 @@ mod topics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use admin::console_users::Role;
 use admin::doctor::Scope;
 use daemon::Tasks;
 use parking_lot::{Mutex, RwLock};
@@ -32,7 +33,6 @@ pub(crate) use topics::Statistics;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::role::Role;
 
 /// Time between two polls of the brokers while a page is open.
 const PERIOD: Duration = Duration::from_secs(2);
