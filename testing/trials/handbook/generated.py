@@ -66,6 +66,25 @@ ROCKETMQ_HOME=cluster/admin mqadmin tail Greetings --exit > stored
 """
 
 
+def consoles() -> list[Step]:
+    """Users from the directory and from two machines reach every console, and outlast a machine."""
+    users = "/etc/trireme/console-users.properties"
+    names = f"sed -n 's/^\\([a-z]*\\) *=.*/\\1/p' {users} | sort | xargs | grep -x 'ann bob operator support'"
+    return [
+        Step("the operator adds a user", "mq0", f"echo 'ann = first' >> {users}"),
+        Step("the operator adds another", "mq2", f"echo bob=second,1 >> {users}"),
+        Step("the operator stops a console", "mq1", "systemctl disable --now mqconsole"),
+        *follow("operate/console.md", "Add a user"),
+        Step("that console stays stopped", "mq1", "! systemctl is-active mqconsole"),
+        Step("the machine has all users", "mq1", names),
+        Step("the first machine is lost", "mq0", "", loses_machine=True),
+        *on("mq0", follow(OPTIONS, "Install from the archive")[:1]),
+        Step("the others forget its network card", "workstation, mq1 and mq2", "ip neigh flush all"),
+        Step("it is replaced", "workstation", "mqadmin initCluster --out cluster\ncluster/apply --yes --archive /opt/trireme"),
+        Step("the console runs with all users", "mq0 and mq2", f"mqconsole -c /etc/trireme/console.conf --health\n{names}"),
+    ]
+
+
 def refused_installation(edit: str, reason: str) -> Step:
     """The script of mq1, with other values than this machine needs."""
     commands = f"sed '{edit}' ~/mq1/install > ~/mq1/wrong\n(! bash ~/mq1/wrong 2>&1) | grep '{reason}'"
@@ -121,13 +140,15 @@ def install() -> list[Step]:
         Step("the owner deletes a user", "mq0", "mqadmin deleteUser -b broker-a -u example"),
         Step("the copy renews the certificates", "workstation", "mqadmin initCluster --out safe\nsafe/apply --yes"),
         Step("the user stays deleted", "mq0", "mqadmin listUser -b broker-a > users\n! grep ^example users"),
+        Step("the copy is the newest directory now", "workstation", "rm -r cluster\nmv safe cluster"),
+        *consoles(),
     ]
 
 
 def virtual_ip() -> list[Step]:
     return [
         *installation(),
-        Step("six ports are open beside SSH", "mq1 and mq2", "ss -Hltn; test $(ss -Hltn | wc -l) = 7"),
+        Step("eight ports are open beside SSH", SERVERS, "ss -Hltn; test $(ss -Hltn | wc -l) = 9"),
         refused_installation("s/^host=.*/host=mq0/", "this machine is mq1"),
         refused_installation("s/^identity=.*/identity=other/", "these files are for other"),
         refused_installation(f"s/{VIRTUAL_IP}/{SUBNET}.3/", "is the address of mq2"),

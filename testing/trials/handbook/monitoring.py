@@ -23,14 +23,13 @@ grep -qxF [] alerts
 """
 
 
-def monitoring(brokers: int) -> list[Step]:
-    """Needs a healthy cluster with so many replicas."""
+def monitoring(brokers: int, machines: int) -> list[Step]:
+    """Needs a healthy cluster with so many replicas and machines."""
     return [
         healthy(),
-        *follow("operate/console.md", "Start the console"),
         Step("the console needs HTTPS and the operator's password", "workstation", SERVES_OPERATOR),
         *follow("operate/alerts.md"),
-        Step("all targets are scraped", "workstation", eventually(f"{QUERY} 'sum(up)' | grep '=> {brokers + 1} '")),
+        Step("all targets are scraped", "workstation", eventually(f"{QUERY} 'sum(up)' | grep '=> {brokers + machines} '")),
         Step("no alert is pending or fires", "workstation", NO_ALERT),
         Step("Prometheus stops", "workstation", "systemctl stop prometheus"),
     ]

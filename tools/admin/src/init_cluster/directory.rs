@@ -82,7 +82,7 @@ impl Directory {
     }
 
     pub fn read_bytes(&self, path: &str) -> anyhow::Result<Option<Vec<u8>>> {
-        if let Some((_, next)) = self.pending.iter().find(|(known, _)| known == path) {
+        if let Some((_, next)) = self.pending.iter().rfind(|(known, _)| known == path) {
             return Ok(next.clone().map(|(bytes, _)| bytes));
         }
         let path = self.root.join(path);

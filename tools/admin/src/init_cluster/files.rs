@@ -8,6 +8,7 @@ use super::haproxy;
 use super::plan::{CONSOLE_METRICS_PORT, Group, MachineSet, Plan, file_name_of, joined};
 use super::secrets::{EXAMPLE_FILE, Passwords};
 use super::tasks::Tasks;
+use super::users::{self, USERS_FILE};
 
 /// The text for each `{{name}}`. Of two texts for a name, the first one counts.
 type Values<'a> = Vec<(&'a str, String)>;
@@ -21,7 +22,7 @@ macro_rules! template {
 
 pub(super) fn all(plan: &Plan, passwords: &Passwords, tasks: &Tasks, edited: &Directory) -> Vec<File> {
     let cluster = values_of_cluster(plan, passwords);
-    let mut files = Vec::new();
+    let mut files = vec![users::generated(USERS_FILE, passwords)];
     let mut add = |directory: &str, templates: Vec<File>, own: Values<'_>| {
         let values = [own, cluster.clone()].concat();
         for File { path, text, mode } in templates {
@@ -99,9 +100,8 @@ fn of_machine(set: &MachineSet) -> Vec<File> {
         template!("etc/systemd/system/mqbroker.service.d/", "stores.conf", PUBLIC),
         template!("root/.trireme/conf/", "mqadmin.properties", PUBLIC),
         template!("root/.trireme/conf/", "tools.yml", SECRET),
-        // These files lie apart, because `install` leaves a console alone that was configured by hand.
+        // This file lies apart, because `install` leaves a console alone that was configured by hand.
         template!("console/", "console.conf", SECRET),
-        template!("console/", "console-users.properties", SECRET),
     ];
     if set.virtual_ip().is_some() {
         files.extend([
@@ -117,6 +117,7 @@ fn of_machine(set: &MachineSet) -> Vec<File> {
 fn values_of_cluster<'a>(plan: &Plan, passwords: &'a Passwords) -> Values<'a> {
     let groups = || plan.groups.iter();
     let metrics = |group| plan.sets_of(group).flat_map(|set| set.at_port(Group::metrics_port(group)));
+    let consoles = plan.sets.iter().flat_map(|set| set.at_port(CONSOLE_METRICS_PORT));
     let mut values = vec![
         ("id", plan.id.clone()),
         ("cluster", plan.cluster_name.clone()),
@@ -129,7 +130,7 @@ fn values_of_cluster<'a>(plan: &Plan, passwords: &'a Passwords) -> Values<'a> {
         ("removed", joined(plan.removed.keys().map(|name| file_name_of(name)), " ")),
         ("voters", joined(groups().flat_map(|group| plan.voters(group).at_port(group.port())), " ")),
         ("metrics", joined(groups().flat_map(metrics), "\n          - ")),
-        ("console", format!("{}:{CONSOLE_METRICS_PORT}", plan.main_host())),
+        ("consoles", joined(consoles, "\n          - ")),
         ("users", include_str!("templates/users.conf").trim().to_owned()),
     ];
     values.extend(passwords.iter().map(|(user, password)| (user, password.to_owned())));

@@ -57,6 +57,15 @@ impl Base {
         Some(Self { text: text.to_owned(), settings: settings.to_owned(), values: values.collect() })
     }
 
+    /// Reads the record of a file, and removes it.
+    pub fn take(records: &mut Properties, path: &str) -> Option<Self> {
+        let base = Self::recorded(records, path);
+        for kind in ["checksum", "values"] {
+            records.remove(&format!("{kind}.{path}"));
+        }
+        base
+    }
+
     pub fn recorded_paths(records: &Properties) -> impl Iterator<Item = &str> {
         records.iter().filter_map(|(key, _)| key.strip_prefix("checksum."))
     }

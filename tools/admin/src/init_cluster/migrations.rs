@@ -16,6 +16,7 @@ use super::plan::{Machine, Plan, joined};
 use super::secrets::{self, EXAMPLE_FILE, PASSWORDS_FILE};
 use super::stage::{BASES, Installation, MEMBER_KEYS, OLD_COPY_ADVICE, target_of};
 use super::tasks::{Task, Tasks};
+use super::users;
 
 /// Release 0.7.0 kept the steps of a failed run here.
 const POSTPONED_FILE: &str = ".postponed-steps";
@@ -105,6 +106,7 @@ pub(super) fn plan_before(tasks: &Tasks, last: &Plan) -> Plan {
 fn adopt(directory: &mut Directory, plan: &Plan, records: &mut Properties) -> Result<()> {
     let written = secrets::last_written(directory, plan.main_host(), &secrets::read(directory)?);
     let mut former = files::all(plan, &written, &Tasks::default(), directory);
+    former.extend(plan.hosts().map(|host| users::generated(&format!("{host}/{}", users::COPY), &written)));
     for file in former.iter_mut().filter(|file| file.path.contains("/etc/trireme/broker-")) {
         file.text.extend(FORMERLY_GENERATED.map(|(key, value)| format!("{key}={value}\n")));
     }

@@ -2,8 +2,9 @@
 //!
 //! `revision` turns the options into a `plan`, which `plan_file` keeps. `secrets` and `certificates` hold what is random, and
 //! `files` and `haproxy` the configuration that follows from those. `update` brings the `directory` up to date with `merge`, and
-//! `history` records its versions. `tasks` compares the plan with the applied one, `steps` orders the result, and `script` prints
-//! and saves it. `stage` is the part of the script `install` that merges. `migrations` reads what earlier releases wrote.
+//! `history` records its versions. `users` keeps the consoles' users equal. `tasks` compares the plan with the applied one, `steps`
+//! orders the result, and `script` prints and saves it. `stage` is the part of the script `install` that merges. `migrations` reads
+//! what earlier releases wrote.
 //! Always true: all input is checked before the first file is written.
 
 mod certificates;
@@ -22,6 +23,7 @@ pub(crate) mod stage;
 mod steps;
 mod tasks;
 mod update;
+mod users;
 mod values;
 
 use std::path::Path;
@@ -92,6 +94,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         let written = secrets::last_written(&directory, last.main_host(), &passwords);
         let written = checksums(&records, &written, &directory);
         tasks = Tasks::read(&mut directory, last, written)?;
+        users::gather(&mut directory, last, &passwords, &mut records)?;
     }
     let applied = &tasks.applied;
     let mut plan = Revision { given, applied, tasks: &tasks }.plan(last)?;
@@ -108,6 +111,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     plan.has_own_certificates |= given.has("certificates") && round != Some(AuthorityChange::TrustBoth);
     let wanted = files::all(&plan, &passwords, &tasks, &directory);
     let mut update = update::update(&mut directory, &records, wanted)?;
+    users::copy(&mut directory, &plan, last)?;
     history::record(&mut directory, &plan, &records, &mut update)?;
     let may_follow = tasks.derive(&plan, &checksums(&update.records, &passwords, &directory), round);
     ensure!(

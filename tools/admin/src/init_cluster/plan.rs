@@ -137,7 +137,7 @@ impl Plan {
         self.voting_sets().find(|set| set.has_name_servers()).expect("one site votes")
     }
 
-    /// The machine that runs the console, and the printed `mqadmin` commands.
+    /// The machine that runs the printed `mqadmin` commands.
     pub fn main_host(&self) -> &str {
         &self.main_set().machines[0].host
     }

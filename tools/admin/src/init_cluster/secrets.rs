@@ -6,6 +6,7 @@ use data_encoding::HEXLOWER;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::directory::{Directory, SECRET};
+use super::users::COPY;
 
 pub(super) const PASSWORDS_FILE: &str = "secrets/passwords.properties";
 /// The line of `application/env` with the password of `example`. An owner may edit `env`, but not this file.
@@ -45,7 +46,7 @@ pub(super) fn last_written(files: &Directory, host: &str, now: &Passwords) -> Pa
     for (user, path, before, after) in [
         ("admin", format!("{host}/etc/trireme/namesrv.conf"), r#""admin","password":""#, "\""),
         ("broker", format!("{host}/etc/trireme/namesrv.conf"), r#""broker","secretKey":""#, "\""),
-        ("operator", format!("{host}/console/console-users.properties"), "\noperator=", ",1"),
+        ("operator", format!("{host}/{COPY}"), "\noperator=", ",1"),
         ("example", EXAMPLE_FILE.to_owned(), "MQ_PASSWORD='", "'"),
     ] {
         let text = files.read(&path).ok().flatten().unwrap_or_default();

@@ -10,6 +10,7 @@ use super::directory::{Directory, SECRET};
 use super::history::HISTORY_FILE;
 use super::merge::{Base, Merged, checksum, has_keys, merge, value, with_values};
 use super::migrations::{self, has_earlier_offer};
+use super::users;
 use crate::call::{Call, Command};
 use crate::options::{Given, Opt};
 use crate::warn;
@@ -127,6 +128,9 @@ impl Installation<'_> {
                 continue;
             }
             let merged = self.merged(path, &wanted).with_context(|| format!("cannot merge /{target}"))?;
+            if path == users::COPY {
+                users::check(&format!("/{target}"), &merged.bytes)?;
+            }
             // The operator ends a conflict by deleting FILE.new, whichever value the file has then.
             let offered = format!("{BASES}/{path}.offered");
             let is_decided = self.machine.read_bytes(&offered)?.as_ref() == Some(&wanted)
@@ -184,6 +188,7 @@ impl Installation<'_> {
         }
         let copy = self.machine.read(&format!("{BASES}/{path}"))?;
         let base = match copy.or(migrations::copy_of_0_6(&self.source, path)?) {
+            None if path == users::COPY => return Ok(whole(&users::completed(&own, &wanted)?)),
             None if path.starts_with("console/") => {
                 warn(&format!("/{target} was written by hand, and is kept"));
                 return Ok(whole(&own));
@@ -191,7 +196,12 @@ impl Installation<'_> {
             Some(text) if !has_earlier_offer(&self.machine, path) => Base::of(path, &text),
             _ => Base::default(),
         };
-        merge(path, &own, &base, &wanted)
+        let merged = merge(path, &own, &base, &wanted)?;
+        // The directory has taken this machine's users over. With another text, the file would count as edited for good.
+        let is_taken_over = path == users::COPY
+            && !base.has_text(&text_of_file(&wanted))
+            && users::agree(&merged.bytes, &wanted);
+        Ok(if is_taken_over { whole(&wanted) } else { merged })
     }
 
     /// Whether the replica has a store, and its Raft group has yet to get the offered peers.

@@ -37,11 +37,20 @@ pub(super) fn script(out: &str, plan: &Plan, tasks: &Tasks, directory: &Director
     steps.restart();
     added.iter().for_each(|group| steps.change_members(group));
     steps.settings();
+    if tasks.has_new_password("admin") {
+        steps.script.add("admin-password-drop", &voters(plan));
+    }
     steps.addresses(directory);
     steps.restart_for_settings();
     tasks.open.iter().for_each(|task| steps.finish(task));
+    // A console that started before its cluster serves would report an outage.
+    steps.script.add("console", &steps.hosts);
     steps.script.add("safe-copy", &[]);
     steps.script
+}
+
+fn voters(plan: &Plan) -> Vec<&str> {
+    plan.voting_sets().flat_map(MachineSet::hosts).collect()
 }
 
 impl<'a> Steps<'a> {
@@ -107,17 +116,18 @@ impl<'a> Steps<'a> {
     fn install(&mut self) {
         let Self { plan, tasks, hosts, script } = self;
         script.add("copy", hosts);
-        let voters = Vec::from_iter(plan.voting_sets().flat_map(MachineSet::hosts));
+        let voters = voters(plan);
         // The rounds sign as the administrator, and end before a new machine starts, which knows only the new password.
         if tasks.has_new_password("broker") {
-            script.fill("password", &voters, &[("name", "broker")]);
+            script.fill("password", &voters, &[("name", "broker"), ("option", "")]);
             script.add("broker-password-accept", hosts);
             script.add("broker-password-sign", hosts);
             script.add("broker-password-wait", &voters);
             script.add("broker-password-drop", hosts);
         }
         if tasks.has_new_password("admin") {
-            script.fill("password", &voters, &[("name", "admin")]);
+            // The consoles sign with the former password until they restart.
+            script.fill("password", &voters, &[("name", "admin"), ("option", " --keep-former")]);
         }
         script.add("install", hosts);
     }
@@ -261,7 +271,7 @@ impl<'a> Steps<'a> {
             Task::Authority(AuthorityChange::TrustBoth) => script.add("first-round", &[]),
             Task::Authority(AuthorityChange::NewCertificates) => script.add("second-round", &[]),
             Task::Authority(AuthorityChange::Complete) => script.add("last-round", &[]),
-            Task::StartConsole => ["console", "sign-in"].iter().for_each(|id| add(id, main[0])),
+            Task::StartConsole => add("sign-in", main[0]),
             Task::Changed(path) if path == "application/env" => script.add("application", &[]),
             Task::Changed(path) if path.starts_with("admin/conf/") => script.add("admin", &[]),
             Task::Changed(path) if path.starts_with("monitoring/") => script.add("monitoring", &[]),

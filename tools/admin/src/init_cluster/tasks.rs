@@ -15,6 +15,7 @@ use super::merge::{Base, checksum};
 use super::migrations;
 use super::plan::{Machine, MachineSet, Plan};
 use super::secrets::Passwords;
+use super::users::USERS_FILE;
 
 /// Its checksums could confirm a guessed password, so the file is a secret.
 pub(super) const TASKS_FILE: &str = ".tasks";
@@ -24,7 +25,8 @@ const PROGRESS_FILE: &str = ".applied";
 /// One thing that is left to do. A string is a host, but the user of a `Password`, and the path of a `Changed` file.
 ///
 /// The `hosts` of a removed Raft group begin with a voter. In `Regroup`, the machine's service gets other Raft groups. In `Reroute`,
-/// remoting clients leave the machine's address while it changes. Only earlier releases write `PreferredLeader` and `Postponed`.
+/// remoting clients leave the machine's address while it changes. `StartConsole` only brings the notes about the consoles, because each
+/// machine knows whether its console has run. Only earlier releases write `PreferredLeader` and `Postponed`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Task {
     Found,
@@ -175,8 +177,10 @@ impl Tasks {
             self.open.retain(|task| !matches!(task, Task::Authority(_)));
             self.open.extend(round.map(Task::Authority).or(last_round));
         }
+        // A directory lacks this file until all its machines run the console.
+        self.add(Task::StartConsole, !self.checksums.contains_key(USERS_FILE));
         if self.applied.sets.is_empty() {
-            self.open.extend([Task::Found, Task::StartConsole]);
+            self.open.insert(Task::Found);
             self.open.extend(plan.hosts().map(|host| Task::Start(host.to_owned())));
             self.open.extend(plan.main_set().load_balancer().map(|host| Task::Balancer(host.to_owned())));
         } else {
@@ -200,9 +204,6 @@ impl Tasks {
         }
         self.add(Task::TlsMode, plan.allows_plain_clients != former.allows_plain_clients);
         self.add(Task::ExchangeSites, plan.second_site_votes != former.second_site_votes);
-        // The oldest directories have no files for the console, and an alert fires while it does not run.
-        let users = format!("{}/console/console-users.properties", plan.main_host());
-        self.add(Task::StartConsole, changed.contains(&&*users) || plan.main_host() != former.main_host());
         for (host, directory) in plan.balancers() {
             let is_changed = changed.contains(&&*format!("{directory}/haproxy.cfg"));
             self.add(Task::Balancer(host.into()), is_changed || former.sets_behind(host).count() == 0);

@@ -17,6 +17,9 @@ use crate::terminal::{Ended, Terminal, eventually};
 mod apply;
 #[path = "init_cluster_call_off.rs"]
 mod call_off;
+#[cfg(target_os = "linux")]
+#[path = "init_cluster_consoles.rs"]
+mod consoles;
 #[path = "init_cluster_growth.rs"]
 mod growth;
 #[path = "init_cluster_install.rs"]
@@ -113,7 +116,8 @@ impl Workstation {
             "0.6.0" => include_bytes!("init_cluster_0.6.0.tar.gz"),
             "0.7.0" => include_bytes!("init_cluster_0.7.0.tar.gz"),
             "0.8.0" => include_bytes!("init_cluster_0.8.0.tar.gz"),
-            _ => include_bytes!("init_cluster_0.9.0.tar.gz"),
+            "0.9.0" => include_bytes!("init_cluster_0.9.0.tar.gz"),
+            _ => include_bytes!("init_cluster_0.10.0.tar.gz"),
         };
         fs::write(home.join("archive"), archive).unwrap();
         assert!(Command::new("tar").args(["-xzf", "archive"]).current_dir(home).status().unwrap().success());

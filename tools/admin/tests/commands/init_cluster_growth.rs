@@ -18,7 +18,7 @@ fn a_directory_of_an_earlier_release_gets_todays_files_and_grows_with_the_same_s
     for (release, directory) in ["0.6.0", "0.7.0", "0.8.0"]
         .into_iter()
         .flat_map(|release| [(release, "virtual-ip"), (release, "load-balancer")])
-        .chain([("0.9.0", "virtual-ip")])
+        .chain([("0.9.0", "virtual-ip"), ("0.10.0", "virtual-ip")])
     {
         for options in ["", "--groups 3", "--load-balancer lb2", SECOND_SITE] {
             let workstation = Workstation::of_release(release, directory);
@@ -246,7 +246,7 @@ fn a_password_can_change_in_the_first_run_after_release_0_6() {
         let passwords = workstation.settings("secrets/passwords.properties");
         let former = passwords.get(user).unwrap();
         workstation.edit("secrets/passwords.properties", former, "another");
-        assert_in_order(&workstation.init("").out, &["--password", "/install", "enable --now mqconsole"]);
+        assert_in_order(&workstation.init("").out, &["--password", "/install", "start --console"]);
         for (name, text) in workstation.files() {
             assert!(!text.contains(former) || name.contains(".0.6.0"), "{name}");
         }

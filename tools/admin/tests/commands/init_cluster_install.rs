@@ -49,7 +49,7 @@ impl Workstation {
         assert_eq!(files(), before);
     }
 
-    fn append(&self, name: &str, line: &str) {
+    pub(super) fn append(&self, name: &str, line: &str) {
         fs::write(self.path(name), format!("{}{line}\n", self.read(name))).unwrap();
     }
 }

@@ -11,11 +11,11 @@ scrape_configs:
     static_configs:
       - targets:
           - {{metrics}}
-  # The console must run on this machine. It exports the doctor's findings, which also cover the name servers.
+  # Every machine runs a console. Each exports the doctor's findings, which also cover the name servers.
   - job_name: trireme-console
     scheme: https
     tls_config:
       ca_file: ca.pem
     static_configs:
       - targets:
-          - {{console}}
+          - {{consoles}}
