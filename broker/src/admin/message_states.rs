@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::diagnostics::parked_transactions;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
+use crate::pop::ORIGIN_TOPIC;
 use crate::request::{Access, Answer, Request, Row, Run, success, unsigned};
 
 pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
@@ -30,7 +31,7 @@ fn states(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         json!(parked_transactions::list(parts, offset)?)
     } else {
         let group: String = request.field("consumerGroup")?;
-        of_group(parts, (&group, &topic, queue), offset)?
+        of_group(parts, (&group, &topic, queue), offset, request.command.ext_fields.get(ORIGIN_TOPIC))?
     };
     Ok(success().with_body(body.to_string()))
 }
@@ -40,13 +41,19 @@ fn transaction(parts: &BrokerParts, offset: u64) -> Value {
     json!({ "is_open": table.is_open(offset), "is_undecided": table.is_undecided(offset) })
 }
 
-fn of_group(parts: &BrokerParts, queue: (&str, &str, u32), offset: u64) -> Result<Value, BrokerError> {
+/// With `origin`, the message is a dead letter, and the group is described as a consumer of that topic.
+fn of_group(
+    parts: &BrokerParts,
+    queue: (&str, &str, u32),
+    offset: u64,
+    origin: Option<&str>,
+) -> Result<Value, BrokerError> {
     let (group, topic, id) = queue;
     let now_ms = parts.runtime.unix_ms();
     let (last, last_of_retries) = {
         let registry = parts.clients.read();
         (
-            registry.last_subscription(group, topic),
+            registry.last_subscription(group, origin.unwrap_or(topic)),
             registry.last_subscription(group, &topic::retry_topic(group)),
         )
     };
@@ -56,7 +63,11 @@ fn of_group(parts: &BrokerParts, queue: (&str, &str, u32), offset: u64) -> Resul
 
     let committed = parts.offsets.get(group, topic, id).map(unsigned);
     let is_reset = parts.offsets.waiting_reset(group, topic, id).is_some();
-    let popped = parts.pop.state_of(queue, offset, committed, &parts.clients).filter(|_| !is_reset);
+    let popped = match origin {
+        Some(origin) => (0..parts.topics.get(origin).map_or(0, |known| known.read_queues()))
+            .find_map(|id| parts.pop.state_of((group, origin, id), 0, None, &parts.clients)),
+        None => parts.pop.state_of(queue, offset, committed, &parts.clients).filter(|_| !is_reset),
+    };
     let record = parts.store.message_in_queue(topic, id, offset)?;
     let message = record.as_deref().map(MessageView::parse).transpose()?;
     let retries_max = parts.groups.get(group).map(|group| i64::from(group.retries_max()));

@@ -48,6 +48,12 @@ pub enum RedeliveryReason {
     /// The message is no longer in its queue.
     #[error("retention has deleted the message")]
     Deleted,
+    /// A dead letter finds no deleted message to stand in for.
+    #[error(
+        "the original message is not found, and the topic has no deleted message whose offset the dead letter could take now; \
+         repeat this when the resent messages are consumed, or send the message again as a new one"
+    )]
+    NoFreeOffset,
     /// The group has not popped since a reset.
     #[error("the group's offsets were reset; repeat this after its consumers have resumed")]
     Resetting,

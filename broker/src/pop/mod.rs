@@ -43,6 +43,7 @@ mod resets;
 mod returns;
 mod revive;
 mod revive_log;
+mod stand_in;
 mod start;
 mod table;
 mod tags;
@@ -65,6 +66,7 @@ pub(crate) use owner::{DeliveryOwner, HeldMessage, InFlight, OpenRecord, Target,
 pub(crate) use popper::{Popper, PopperParts};
 pub(crate) use position::PopPosition;
 pub(crate) use proxied::{ProxiedCall, ProxiedReceive, SUPERSEDED};
+pub(crate) use redelivery::ORIGIN_TOPIC;
 pub(crate) use reply::attempt_over;
 pub(crate) use requests::take_back;
 pub(crate) use revive::{places, start_reviving};

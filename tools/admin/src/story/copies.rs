@@ -187,8 +187,16 @@ impl<'a> Brokers<'a> {
         found: &Found,
         group: &str,
     ) -> Result<Option<T>, AdminError> {
-        let request = about(RequestCode::GetMessageStates, &found.message, group);
-        match self.session.ask(self.address(&found.broker)?, request).await {
+        self.states_at(&found.broker, about(RequestCode::GetMessageStates, &found.message, group)).await
+    }
+
+    /// The response to a GET_MESSAGE_STATES of the caller's, as [`Self::states`] returns it.
+    pub(super) async fn states_at<T: DeserializeOwned>(
+        &self,
+        broker: &str,
+        request: RemotingCommand,
+    ) -> Result<Option<T>, AdminError> {
+        match self.session.ask(self.address(broker)?, request).await {
             Ok(response) => Ok(serde_json::from_slice(&response.body).ok()),
             Err(error) if error.is(ResponseCode::RequestCodeNotSupported) => Ok(None),
             Err(error) if error.is(ResponseCode::NoPermission) => Ok(None),

@@ -1,14 +1,16 @@
 //! Delivers one message again to one group, and to no other.
 //!
 //! Push consumers of the remoting protocol read their group's retry topic, so they get a copy there. For a group that pops, as gRPC
-//! consumers do, the broker makes the message itself available again. Always true: a redelivery that is known not to arrive is refused.
+//! consumers do, the broker makes the message itself available again, or a dead letter in place of its deleted original.
+//!
+//! Always true: a redelivery that is known not to arrive is refused.
 
 use client::Message;
 use protocol::message::MessageExt;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic};
 
 use super::copies::{Brokers, about};
-use super::facts::GroupFacts;
+use super::facts::{BrokerState, GroupFacts};
 use super::origin::Origin;
 use crate::error::AdminError;
 use crate::key_search::{Cursor, Stored};
@@ -16,7 +18,7 @@ use crate::messages::{Found, raw_compression};
 use crate::session::Session;
 
 const NO_ORIGINAL: &str = "its consumers read no retry topic, and the original message is not found, which retention may have \
-                           deleted; send the message again as a new one";
+                           deleted; start a consumer and repeat this, at a broker of Trireme 0.11.0 or later";
 
 /// How a message gets to its group.
 #[derive(Debug)]
@@ -61,12 +63,12 @@ impl Plan {
             return refused(&format!("consumers cannot see the message ({})", origin.status));
         };
         let is_own_dead_letter = found.message.topic == topic::dlq_topic(group);
-        let subject = match super::subjects(&brokers, &origin, found).await?.get(group) {
+        let mut subject = match super::subjects(&brokers, &origin, found).await?.get(group) {
             Some(subject) => *subject,
             None if is_own_dead_letter => visible,
             None => return refused(&format!("it does not consume topic {}", origin.topic)),
         };
-        let facts = GroupFacts::read(&brokers, group, subject).await?;
+        let mut facts = GroupFacts::read(&brokers, group, subject).await?;
         if facts.is_broadcasting() {
             return refused("broadcasting consumers keep their own offsets and read no retry topic");
         }
@@ -80,6 +82,19 @@ impl Plan {
                 facts.offline.is_none().then(|| facts.connection.subscription_table.contains_key(&retries))
             }
         };
+        let mut request = about(RequestCode::RedeliverMessage, &subject.message, group);
+        let has_original =
+            !topic::is_dlq(&subject.message.topic) && is_copy_of(&found.message, &subject.message);
+        if is_own_dead_letter && !has_original && !topic::is_dlq(&origin.topic) && reads_retries != Some(true)
+        {
+            let as_original =
+                |code| about(code, &found.message, group).with_ext("originTopic", &origin.topic);
+            let state: Option<BrokerState> =
+                brokers.states_at(&found.broker, as_original(RequestCode::GetMessageStates)).await?;
+            if state.as_ref().is_some_and(|state| state.pop.is_some()) {
+                (subject, facts.state, request) = (found, state, as_original(RequestCode::RedeliverMessage));
+            }
+        }
         if facts.filter_matches(&subject.message) == Some(false) {
             return refused("its filter excludes the message");
         }
@@ -95,7 +110,7 @@ impl Plan {
             let log_end = facts.state.as_ref().and_then(|state| state.redelivered_log_end);
             return Ok(Self::Reopen {
                 address: brokers.address(&subject.broker)?.to_owned(),
-                request: Box::new(about(RequestCode::RedeliverMessage, &subject.message, group)),
+                request: Box::new(request),
                 is_repeat: subject.broker == found.broker && log_end > Some(found.message.physical_offset),
             });
         }

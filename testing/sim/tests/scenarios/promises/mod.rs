@@ -1,6 +1,7 @@
 //! The promises of the manual that name no mode or protocol. Each module has those of one page.
 
 mod change_filter;
+mod dead_letters;
 mod full_disk;
 mod guarantees;
 mod message_kinds;

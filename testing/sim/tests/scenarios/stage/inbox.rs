@@ -83,6 +83,14 @@ impl Site {
         got
     }
 
+    /// Checks that a consumer group gets exactly so many messages, and returns their bodies.
+    pub async fn expect_any(&self, group: &str, count: usize) -> Vec<String> {
+        let got = self.inbox.take_when(group, |new| new.len() >= count).await;
+        let bodies = Vec::from_iter(got.into_iter().map(|one| one.body));
+        assert_eq!(bodies.len(), count, "{group} got {bodies:?} in {:?}", self.cell);
+        bodies
+    }
+
     /// Checks that a consumer group gets exactly these messages, in this order.
     pub async fn expect_in_order(&self, group: &str, bodies: &str) -> Vec<Delivery> {
         let got = self.expect(group, bodies).await;

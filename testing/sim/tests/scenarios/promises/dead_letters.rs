@@ -1,0 +1,106 @@
+//! `docs/operate/dead-letters.md`
+
+use protocol::message::MessageView;
+use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
+
+use crate::stage::*;
+
+everywhere!(
+    a_dead_letter_that_has_outlived_its_original_is_resent_to_its_group_alone,
+    a_resent_dead_letter_that_fails_again_can_be_resent_again,
+);
+
+const AUDIT: &str = "audit";
+
+/// Has these messages become dead letters of the consumer's group, and lets retention delete the originals.
+async fn outlive_originals(site: &Site, consumer: Consumer, bodies: &str) {
+    site.consume(consumer).await.stop().await;
+    site.send(bodies).await;
+    let originals = site.finish_segment().await;
+    let running = site.consume(consumer).await;
+    site.expect(BILLING, bodies).await;
+    site.expect_nothing_for(BILLING, 30).await;
+    running.stop().await;
+    let letters = site.expire().await;
+    site.expect_deleted(originals).await;
+    site.expect_kept(letters).await;
+}
+
+/// Makes the request with which `mqadmin` and the console resend a dead letter of `billing` whose original is deleted.
+async fn resend(site: &Site, offset: u64) -> ResponseCode {
+    let about_letter = |code| {
+        RemotingCommand::request(code)
+            .with_ext("topic", &topic::dlq_topic(BILLING))
+            .with_ext("queueId", "0")
+            .with_ext("queueOffset", &offset.to_string())
+    };
+    let request = if site.cell.protocol == Protocol::Pull {
+        let mut pull = about_letter(RequestCode::PullMessage).with_ext("consumerGroup", "TOOLS_CONSUMER");
+        let zeros = ["commitOffset", "suspendTimeoutMillis", "subVersion"].map(|field| (field, "0"));
+        let fields = [("maxMsgNums", "1"), ("sysFlag", "4"), ("subscription", "*")];
+        fields.into_iter().chain(zeros).for_each(|(field, value)| pull.ext_fields.insert(field, value));
+        let pulled = site.ask(pull).await;
+        let letter = MessageView::parse(&pulled.body).expect("a dead letter");
+        let (retries, origin) = (topic::retry_topic(BILLING), format!("RETRY_TOPIC\u{1}{ORDERS}\u{2}"));
+        let fields =
+            [("a", "tools"), ("b", retries.as_str()), ("c", "TBW102"), ("d", "1"), ("i", origin.as_str())];
+        let zeros = ["e", "f", "g", "h"].map(|field| (field, "0"));
+        let mut send = RemotingCommand::request(RequestCode::SendMessageV2).with_body(letter.body.to_vec());
+        fields.into_iter().chain(zeros).for_each(|(field, value)| send.ext_fields.insert(field, value));
+        send
+    } else {
+        about_letter(RequestCode::RedeliverMessage)
+            .with_ext("consumerGroup", BILLING)
+            .with_ext("originTopic", ORDERS)
+    };
+    let code = site.try_ask(FIRST, request).await.expect("a response").code;
+    [ResponseCode::Success, ResponseCode::IllegalOperation]
+        .into_iter()
+        .find(|known| known.number() == code)
+        .expect("no failure")
+}
+
+async fn a_dead_letter_that_has_outlived_its_original_is_resent_to_its_group_alone(cell: Cell) {
+    let mut site = cell.start().await;
+    site.consume(Consumer { group: AUDIT, ..Consumer::ALL }).await;
+    let broken = Consumer { retries: Some(0), listener: |_, _| Reply::RetrySoon, ..Consumer::ALL };
+    outlive_originals(&site, broken, "one two three").await;
+    site.expect(AUDIT, "one two three").await;
+    let fixed = site.consume(Consumer::ALL).await;
+    site.send("new").await;
+    site.expect(BILLING, "new").await;
+    assert_eq!(resend(&site, 0).await, ResponseCode::Success);
+    let first = site.expect_any(BILLING, 1).await;
+    fixed.stop().await;
+
+    // The others wait through an outage.
+    for offset in [1, 2] {
+        assert_eq!(resend(&site, offset).await, ResponseCode::Success);
+    }
+    pass(SAVED).await;
+    site.outage(Outage::PowerCutOfAll).await;
+    site.consume(Consumer::ALL).await;
+    let mut bodies = [first, site.expect_any(BILLING, 2).await].concat();
+    bodies.sort_unstable();
+    assert_eq!(bodies, ["one", "three", "two"]);
+    site.expect_nothing_for(BILLING, 90).await;
+    site.expect(AUDIT, "new").await;
+}
+
+async fn a_resent_dead_letter_that_fails_again_can_be_resent_again(cell: Cell) {
+    let site = cell.start().await;
+    let listener = |_: &str, earlier| if earlier < 2 { Reply::RetrySoon } else { Reply::Done };
+    let consumer = Consumer { retries: Some(0), listener, ..Consumer::ALL };
+    outlive_originals(&site, consumer, "poison").await;
+    assert_eq!(resend(&site, 0).await, ResponseCode::Success);
+    if cell.protocol != Protocol::Pull {
+        // The topic's only deleted offset is taken, and a second copy would replace the first.
+        assert_eq!(resend(&site, 0).await, ResponseCode::IllegalOperation);
+    }
+    site.consume(consumer).await;
+    site.expect(BILLING, "poison").await;
+    site.expect_nothing_for(BILLING, 30).await;
+    assert_eq!(resend(&site, 1).await, ResponseCode::Success);
+    site.expect(BILLING, "poison").await;
+    site.expect_nothing_for(BILLING, 90).await;
+}
