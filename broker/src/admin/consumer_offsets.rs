@@ -1,20 +1,23 @@
-//! Whole tables of consumer offsets, for slaves and tools.
+//! Whole tables of consumer offsets, for slaves and tools, and the offsets of a group in a whole topic.
 
 use std::sync::Arc;
 
 use diagnostics::GroupsByTopic;
 use protocol::body::{Body, QueryCorrectionOffsetBody};
 use protocol::header::{CloneGroupOffsetRequestHeader, QueryCorrectionOffsetHeader};
-use protocol::{RequestCode, own_fields};
+use protocol::{RequestCode, own_fields, topic};
 
 use super::offset_reset::{reset_at_broker, save_deliveries};
 use super::subscriber::Subscriber;
 use crate::consumer_offset::{OffsetChange, QueueOffsets};
 use crate::error::BrokerError;
-use crate::log::change;
+use crate::log::{change, fence};
 use crate::parts::BrokerParts;
 use crate::pop::QueueName;
 use crate::request::{Access, Answer, Request, Row, Run, success};
+
+/// The field with which a clone from a group to itself, which otherwise changes nothing, forgets its offsets in the topic.
+const FORGET: &str = "forget";
 
 pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
     use Access::{Change, Read};
@@ -45,6 +48,9 @@ async fn clone_group(parts: Arc<BrokerParts>, request: Request) -> Answer {
     let header: CloneGroupOffsetRequestHeader = request.header()?;
     let topic = header.topic.as_deref().filter(|topic| !topic.is_empty()).map(str::to_owned);
     let (source, target) = (header.src_group.as_str(), header.dest_group.as_str());
+    if request.command.ext_fields.contains(FORGET) {
+        return forget(&parts, target, &topic.unwrap_or_default()).await;
+    }
     let clone =
         OffsetChange::Clone { source: source.to_owned(), target: target.to_owned(), topic: topic.clone() };
     change(&*parts.log, &[clone.into()]).await?;
@@ -52,6 +58,35 @@ async fn clone_group(parts: Arc<BrokerParts>, request: Request) -> Answer {
         clone_positions(&parts, source, target, &topic).await?;
     }
     Ok(success())
+}
+
+/// Forgets a group's offsets and open deliveries in one topic. Its retries and dead letters stay.
+async fn forget(parts: &BrokerParts, group: &str, name: &str) -> Answer {
+    let invalid =
+        |name, value: &str, allowed| Err(BrokerError::Parameter { name, value: value.to_owned(), allowed });
+    // Without offsets, all retries would come again, and all dead letters would be open.
+    if name.is_empty() || name == topic::retry_topic(group) || topic::is_internal(name) {
+        return invalid("topic", name, "a topic that the group has subscribed to, and not its retry topic");
+    }
+    if group.starts_with(topic::SYSTEM_GROUP_PREFIX) {
+        return invalid("group", group, "a consumer group of an application");
+    }
+    if parts.groups.get(group).is_some_and(|known| known.lite().is_some_and(|lite| lite.parent == name)) {
+        return invalid("group", group, "no lite group, which is bound to its topic until it is deleted");
+    }
+    let mut was_known = false;
+    // The fence brings the offsets that consumers have reported into the log. The second round removes those of the first one's time.
+    for _ in 0..2 {
+        let mut changes = parts.pop.table.forgetting(group, name);
+        fence(&*parts.log).await?;
+        changes.extend(parts.offsets.forgetting(group, name));
+        if !changes.is_empty() {
+            change(&*parts.log, &changes).await?;
+            was_known = true;
+        }
+    }
+    let remark = format!("consumer group {group} has no offsets in topic {name}");
+    Ok(if was_known { success() } else { success().with_remark(remark) })
 }
 
 /// A waiting reset, and the deliveries of pops, count for more than the stored offset. The target loses its own, and gets the

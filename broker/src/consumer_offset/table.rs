@@ -8,6 +8,7 @@
 
 mod file;
 mod first_pulls;
+mod forgotten;
 mod light;
 mod losses;
 mod notes;
@@ -29,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use self::first_pulls::FirstPulls;
 pub(crate) use self::first_pulls::hash_of;
+use self::forgotten::Forgotten;
 pub(crate) use self::light::{BEFORE_LIGHT_GROUP, is_deleted_with};
 use self::losses::Losses;
 pub(crate) use self::provenance::Consumer;
@@ -59,7 +61,7 @@ pub(crate) struct OffsetCommit {
 /// One change of the consumer offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum OffsetChange {
-    /// Commits offsets of groups.
+    /// Commits offsets of groups. With [`NONE`] for each, it forgets offsets of one group in one topic.
     Commit {
         commits: Vec<OffsetCommit>,
         /// It travels here because releases without group versions ignore an unknown field, but not an unknown change.
@@ -129,6 +131,7 @@ pub struct OffsetTable {
     /// The sum of the digests of the committed offsets.
     digest: Mutex<Digest>,
     losses: Losses,
+    forgotten: Forgotten,
     readers: Mutex<Readers>,
     pub(crate) first_pulls: FirstPulls,
     /// The queues with noted offsets, in the order of their notes.
@@ -154,6 +157,7 @@ impl OffsetTable {
             resets: SharedResets::default(),
             digest: Mutex::default(),
             losses: Losses::default(),
+            forgotten: Forgotten::default(),
             readers: Mutex::default(),
             first_pulls: FirstPulls::default(),
             noted: Mutex::default(),
@@ -320,6 +324,7 @@ impl OffsetTable {
             });
             self.count.fetch_sub(removed, Ordering::Relaxed);
         }
+        self.forgotten.lock().retain(|(group, topic)| !is_gone(group, topic));
         self.resets.change(|resets| resets.remove(is_gone));
         // The file contains only committed offsets. It is not written again for a deletion that removed none.
         if removed > 0 {
@@ -344,6 +349,9 @@ impl Table for OffsetTable {
 
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         match decode(TABLE, change)? {
+            OffsetChange::Commit { commits, .. } if commits.first().is_some_and(|one| one.offset == NONE) => {
+                self.forget_offsets(&commits);
+            }
             OffsetChange::Commit { commits, loss, epoch_ms } => {
                 loss.into_iter().for_each(|change| self.apply_loss(change));
                 epoch_ms.into_iter().for_each(|began_ms| self.apply_date(began_ms));

@@ -137,6 +137,13 @@ impl PopTable {
         self.remove(|name| names.contains(name));
     }
 
+    /// Drops the leader's state of a group in a topic. Returns the changes that remove the log's.
+    pub(crate) fn forgetting(&self, group: &str, topic: &str) -> Vec<Change> {
+        let is_gone = |name: &QueueName| &*name.group == group && &*name.topic == topic;
+        self.remove(is_gone);
+        self.removals(is_gone)
+    }
+
     fn committed_unless_reset(&self, (group, topic, queue): (&str, &str, u32)) -> Option<u64> {
         let is_reset = self.offsets.waiting_reset(group, topic, queue).is_some();
         (!is_reset).then(|| self.offsets.get(group, topic, queue).map_or(0, unsigned))

@@ -39,6 +39,7 @@ pub(crate) const SUBJECTS: &[(&str, &[&Command])] = &[
             &update_sub_group::COMMAND,
             &update_sub_group_list::COMMAND,
             &delete_sub_group::COMMAND,
+            &delete_consumer_offset::COMMAND,
             &get_consumer_config::COMMAND,
             &set_consume_mode::COMMAND,
             &dead_letters::COMMAND,

@@ -8,6 +8,7 @@ use protocol::body::ConsumerOffsetSerializeWrapper;
 use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode};
 
+use super::forgotten::is_forgetting;
 use super::light::split_key;
 use super::slave_commits::SlaveCommit;
 use super::{
@@ -51,6 +52,7 @@ impl OffsetTable {
         ConsumerOffsetSerializeWrapper {
             offset_table: by_key(self.all()),
             losses,
+            waiting_reset_table: Some(by_key(self.forgotten())).filter(|keys| !keys.is_empty()),
             ..ConsumerOffsetSerializeWrapper::default()
         }
     }
@@ -91,8 +93,10 @@ impl TableFile for OffsetTable {
 
     fn is_kept_first(&self, change: &[u8]) -> bool {
         // Commits are many and large, and need not be parsed for this.
-        !change.starts_with(br#"{"Commit""#)
-            && matches!(decode(TABLE, change), Ok(OffsetChange::Reset { .. }))
+        if change.starts_with(br#"{"Commit""#) {
+            return is_forgetting(change);
+        }
+        matches!(decode(TABLE, change), Ok(OffsetChange::Reset { .. }))
     }
 
     fn has_own_changes(&self) -> bool {
@@ -116,6 +120,7 @@ impl TableFile for OffsetTable {
 
     fn text(&self) -> Vec<u8> {
         let resets = self.resets.all().into_iter().map(|(group, topic, queues)| ((group, topic), queues));
+        let resets = resets.chain(self.forgotten());
         let resets =
             Some(by_key(resets)).filter(|resets| !resets.is_empty() && !planted(Bug::ResetForgotten));
         let mut bases = BTreeMap::<_, QueueOffsets>::new();
@@ -166,6 +171,8 @@ impl TableFile for OffsetTable {
                 self.save_whole();
             }
         }
+        let forgotten = body.waiting_reset_table.iter().flatten().filter(|(_, queues)| queues.is_empty());
+        self.load_forgotten(forgotten.map(|(key, _)| key.as_str()));
         let is_lacking = |known: &OffsetCommit| {
             offset_in(&body.offset_table, &known.group, &known.topic, known.queue).is_none()
         };

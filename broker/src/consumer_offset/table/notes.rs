@@ -96,7 +96,7 @@ impl OffsetTable {
     }
 
     /// The same, and removes the group's queues of this topic if none of them has a committed offset.
-    fn drop_note(&self, group: &str, topic: &str, queue: u32) {
+    pub(super) fn drop_note(&self, group: &str, topic: &str, queue: u32) {
         self.forget_note(group, topic, queue);
         let mut groups = self.groups.write();
         let Some(topics) = groups.get_mut(group) else { return };

@@ -1,4 +1,4 @@
-//! Plans the deletion of a topic or consumer group, with all that belongs to it.
+//! Plans the deletion of a topic or consumer group, with all that belongs to it, and that of a group's offsets in a topic.
 //!
 //! Always true: every broker name gets the requests, also one that does not list the resource. A deletion that failed halfway may
 //! have removed the configuration, and not yet the waiting messages or the route.
@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use config::Limited;
 use daemon::suggestion;
-use protocol::header::{DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader};
+use protocol::header::{
+    CloneGroupOffsetRequestHeader, DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader,
+};
 use protocol::{RemotingCommand, RequestCode, light, topic};
 
 use super::Kind;
@@ -65,6 +67,24 @@ impl Draft<'_> {
         Ok(())
     }
 
+    pub(super) fn delete_offsets(&mut self, group: &str, topic: &str) -> Result<(), ChangeError> {
+        self.check_not_system_group(group)?;
+        self.record_deletion(&position_of(group, topic), |_| true);
+        let header = CloneGroupOffsetRequestHeader {
+            src_group: group.into(),
+            dest_group: group.into(),
+            topic: Some(topic.into()),
+            ..CloneGroupOffsetRequestHeader::default()
+        };
+        let request = RemotingCommand::request_with(RequestCode::CloneGroupOffset, &header);
+        for (own, work) in self.holdings.iter().zip(&mut self.work) {
+            let (group, topic) = (group.to_owned(), topic.to_owned());
+            self.risks.push(Risk::DeletedOffsets { group, topic, master: own.master.clone() });
+            work.push(request.clone().with_ext("forget", "true"));
+        }
+        Ok(())
+    }
+
     /// Records a deletion at the broker names that have the resource.
     pub(super) fn record_deletion(&mut self, what: &str, has: impl Fn(&Holdings) -> bool) {
         for (at, _) in self.holdings.iter().enumerate().filter(|(_, own)| has(own)) {
@@ -95,6 +115,11 @@ impl Draft<'_> {
             self.purge(name);
         }
     }
+}
+
+/// How plans name the offsets of a group in a topic.
+pub(super) fn position_of(group: &str, topic: &str) -> String {
+    format!("the position of {} in {}", Kind::Group.what(group), Kind::Topic.what(topic))
 }
 
 /// RocketMQ's retry topics for POP, `%RETRY%group_topic`, each with its group and topic.

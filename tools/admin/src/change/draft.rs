@@ -88,6 +88,7 @@ impl<'a> Draft<'a> {
             }
             Change::DeleteTopic { name } => self.delete_topic(name),
             Change::DeleteGroup { name, keeps_offsets } => self.delete_group(name, *keeps_offsets),
+            Change::DeleteOffsets { group, topic } => self.delete_offsets(group, topic),
             Change::DeleteUser { name } => self.delete_user(name),
             Change::DeleteRule { user, resource, policy_type } => {
                 self.delete_rule(user, resource.as_deref(), *policy_type)

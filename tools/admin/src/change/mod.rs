@@ -76,6 +76,13 @@ pub enum Change {
         /// Whether a new group of this name resumes at the offsets of this one.
         keeps_offsets: bool,
     },
+    /// Deletes the offsets and the open deliveries of a consumer group in one topic.
+    DeleteOffsets {
+        /// The consumer group.
+        group: String,
+        /// The topic.
+        topic: String,
+    },
     /// Deletes a user with its rules and its send limit.
     DeleteUser {
         /// The user.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::apply::{NameServerWork, Work};
+use super::deletion::position_of;
 use super::draft::Draft;
 use super::error::ChangeError;
 use super::holdings::{Needs, Survey};
@@ -154,6 +155,7 @@ async fn absent_warnings(
         let what = match change {
             Change::DeleteTopic { name } => Kind::Topic.what(name),
             Change::DeleteGroup { name, .. } => Kind::Group.what(name),
+            Change::DeleteOffsets { group, topic } => position_of(group, topic),
             Change::Topic(Wanted { name, mode: Mode::Create, .. }) => {
                 let routed = session.brokers_of(name).await.unwrap_or_default();
                 if missed.iter().any(|one| routed.contains_key(&one.broker))
@@ -201,7 +203,8 @@ fn needs(targets: &Targets, changes: &[Change], style: Style) -> Needs {
                 }
             }
             Change::SendLimit { .. } => (needs.send_limits, needs.tolerates_denial) = (true, false),
-            Change::AddPassword { .. } | Change::DropFormerPassword { .. } => {}
+            Change::AddPassword { .. } | Change::DropFormerPassword { .. } | Change::DeleteOffsets { .. } => {
+            }
             Change::DeleteTopic { .. } => {
                 (needs.topics, needs.groups, needs.send_limits) = (true, true, true)
             }

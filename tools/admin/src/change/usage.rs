@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use super::Kind;
+use super::deletion::position_of;
 use super::plan::Warning;
 use super::targets::Master;
 use crate::doctor::words::{one_line, several};
@@ -44,6 +45,11 @@ pub(super) enum Risk {
     },
     DeletedGroup {
         group: String,
+        master: Master,
+    },
+    DeletedOffsets {
+        group: String,
+        topic: String,
         master: Master,
     },
     /// A user or some of its passwords end at these masters.
@@ -112,6 +118,12 @@ impl Risk {
                     .await
                     .map(Harms::of_group),
             ),
+            Self::DeletedOffsets { group, topic, master } => (
+                format!("{} on {} would be deleted", position_of(group, topic), master.broker),
+                usage_at(session, &master.address, Kind::Topic, topic, &UsageQuery::Deletion)
+                    .await
+                    .map(|usage| Harms::of_offsets(&usage, group)),
+            ),
             Self::Signatures { user, ended, addresses, down } => {
                 let text = signatures::use_of(session, addresses, down, user, *ended).await?;
                 // The age of a signature and the port of its client change all the time.
@@ -176,6 +188,16 @@ impl Harms {
             harms.texts.push(format!("it has {count} ({first}), whose next request may create it again"));
         }
         Self { has_consumers: !usage.consumers.is_empty(), ..harms }
+    }
+
+    /// `usage` is that of the whole topic.
+    fn of_offsets(usage: &Usage, group: &str) -> Self {
+        let mut harms = Self { has_consumers: usage.consumers.contains_key(group), ..Self::default() };
+        harms.count(usage.unread.get(group).copied().unwrap_or(0), "unread message");
+        harms
+            .texts
+            .extend(harms.has_consumers.then(|| "a connected consumer subscribes to the topic".to_owned()));
+        harms
     }
 
     fn of_waiting(usage: &Usage, noun: &str) -> Self {

@@ -17,6 +17,7 @@ pub(crate) mod consumer_connection;
 pub(crate) mod consumer_progress;
 pub(crate) mod consumer_status;
 pub(crate) mod dead_letters;
+pub(crate) mod delete_consumer_offset;
 pub(crate) mod delete_sub_group;
 pub(crate) mod delete_topic;
 pub(crate) mod doctor;

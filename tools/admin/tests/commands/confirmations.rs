@@ -288,3 +288,39 @@ fn a_reset_to_a_time_skips_unread_messages_only_if_it_is_meant() {
         assert!(terminal.succeed("consumerProgress -g billing", b"").contains("Diff Total: 0"));
     }
 }
+
+#[test]
+fn deleting_the_offsets_of_one_topic_needs_force_while_it_is_unread_or_subscribed() {
+    let terminal = Terminal::start(&["a", "b"], &[]);
+    terminal.succeed("updateSubGroup billing", b"");
+    for topic in ["orders", "clicks", "refunds"] {
+        terminal.create_topic(topic, 1);
+        terminal.succeed(&format!("resetOffsetByTime -g billing -t {topic} -s start"), b"");
+    }
+    terminal.store("clicks", 0);
+    let client = terminal.client();
+    let _running = terminal.runtime.block_on(async {
+        let config = ConsumerConfig::new("billing").subscribe("orders", "*");
+        PushConsumer::start_concurrent(&client, config, async |_| ConsumeOutcome::Success).await.unwrap()
+    });
+    let delete = |rest: &str| format!("deleteConsumerOffset -c DefaultCluster -g billing -t {rest}");
+    eventually("the consumer is connected", || terminal.run("consumerConnection -g billing", b"").code == 0);
+    terminal.assert_needs_force(&delete("orders"), "a connected consumer subscribes");
+    terminal.assert_needs_force(
+        &delete("clicks"),
+        "in topic clicks on a would be deleted, and it has 1 unread message",
+    );
+    for rest in ["refunds", "clicks --force"] {
+        assert_eq!(terminal.succeed(&delete(rest), b"").matches("success").count(), 2);
+    }
+    let progress = terminal.succeed("consumerProgress -g billing", b"");
+    assert!(
+        progress.contains("orders") && !progress.contains("clicks") && !progress.contains("refunds"),
+        "{progress}"
+    );
+
+    let again = terminal.run(&delete("clicks"), b"");
+    assert!(again.code == 0 && again.errors.contains("has no offsets in topic clicks"), "{again:?}");
+    let retries = terminal.run(&delete("%RETRY%billing --force"), b"");
+    assert!(retries.code == 1 && retries.errors.contains("not its retry topic"), "{retries:?}");
+}

@@ -7,3 +7,4 @@ mod guarantees;
 mod message_kinds;
 mod new_consumer_group;
 mod parked_transactions;
+mod reset_offsets;

@@ -99,6 +99,15 @@ impl Site {
         self.delete_topic(&protocol::topic::dlq_topic(group)).await;
     }
 
+    /// Deletes a consumer group's offsets in one topic as `mqadmin` does.
+    pub async fn delete_offsets(&self, group: &str, topic: &str) {
+        let request = RemotingCommand::request(RequestCode::CloneGroupOffset)
+            .with_ext("srcGroup", group)
+            .with_ext("destGroup", group)
+            .with_ext("topic", topic);
+        self.ask(request.with_ext("forget", "true")).await;
+    }
+
     /// Moves a consumer group to the first message that was stored at or after this time.
     pub async fn reset(&self, group: &str, topic: &str, unix_ms: i64) {
         let request = RemotingCommand::request(RequestCode::InvokeBrokerToResetOffset)

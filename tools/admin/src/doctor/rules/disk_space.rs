@@ -53,7 +53,8 @@ fn advise_reading(finding: &mut Finding, broker: &Broker, unread: &Unread) {
     } else {
         let (address, group) = (quoted(broker.address()), quoted(&unread.group));
         finding
-            .advice("start its consumers, or add disk space. If the consumer group is abandoned, delete it:")
+            .advice("start its consumers, or add disk space. If the group has dropped this topic, delete its offsets there. If it is abandoned, delete it:")
+            .last_resort(&format!("mqadmin deleteConsumerOffset -b {address} -g {group} -t {} --force", quoted(&unread.topic)))
             .last_resort(&format!("mqadmin deleteSubGroup -b {address} -g {group} --force"));
     }
 }

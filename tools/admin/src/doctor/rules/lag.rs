@@ -276,9 +276,10 @@ fn unsubscribed(exam: &mut Exam<'_>, case: &Case<'_>) {
     let summary = format!("none of its consumers subscribes to this topic any more; {}", case.lag_text());
     exam.add(Warning.once(is_news && case.is_settled), "topic-unsubscribed", case.subject(), summary)
         .evidence(format!("they subscribe to {}", list(case.group.subscribed())))
-        .advice("restore the subscription. Only if the group does not need these messages, skip them:")
+        .advice("restore the subscription. Only if the group no longer needs this topic, delete its offsets there, which keep the log:")
         .last_resort(&format!(
-            "mqadmin skipAccumulatedMessage -g {} -t {}",
+            "mqadmin deleteConsumerOffset -c {} -g {} -t {} --force",
+            quoted(&case.waiting[0].broker.cluster),
             quoted(case.name),
             quoted(case.topic)
         ));
