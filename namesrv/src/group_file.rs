@@ -6,20 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use daemon::Saver;
 use diagnostics::FailingTask;
 use disk::{Disk, DiskError};
 use parking_lot::Mutex;
 use runtime::Runtime;
 use serde::de::DeserializeOwned;
-use tokio::sync::Notify;
 
 use crate::known_names::KnownNames;
 use crate::state::keep;
 
 /// The shortest time between two writes, whatever the number of groups.
 const WRITES_APART: Duration = Duration::from_millis(200);
-/// How soon a write that has failed is repeated.
-const RETRY: Duration = Duration::from_secs(5);
 /// A group that runs registers within this time after the name server's start: its replicas try every 2 s.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(10);
 
@@ -29,13 +27,10 @@ pub(crate) struct GroupFile {
     pub(crate) names: Mutex<KnownNames>,
     /// The file of masters as it was last written. It changes far less often than that of groups.
     saved_masters: Mutex<Vec<u8>>,
-    /// Notified when the file has to be written.
-    pub(crate) changed: Notify,
+    saver: Saver,
     /// Locked while the file is written.
     path: Mutex<Option<PathBuf>>,
     disk: Arc<dyn Disk>,
-    /// Since when writes fail, and the first error.
-    failure: Mutex<Option<(Instant, String)>>,
 }
 
 impl GroupFile {
@@ -46,10 +41,9 @@ impl GroupFile {
         Self {
             names: Mutex::new(KnownNames::read(groups, masters)),
             saved_masters: Mutex::default(),
-            changed: Notify::new(),
+            saver: Saver::default(),
             path: Mutex::new(path),
             disk,
-            failure: Mutex::default(),
         }
     }
 
@@ -58,7 +52,7 @@ impl GroupFile {
         let mut names = self.names.lock();
         let outcome = change(&mut names);
         if std::mem::take(&mut names.is_changed) {
-            self.changed.notify_one();
+            self.saver.note_change();
         }
         outcome
     }
@@ -82,7 +76,7 @@ impl GroupFile {
 
     /// Why the file is outdated, while writes fail.
     pub(crate) fn failure(&self, now: Instant) -> Option<FailingTask> {
-        let (since, error) = self.failure.lock().clone()?;
+        let (since, error) = self.saver.failure()?;
         let effect = "cannot save the Raft groups that it knows, so a restart would lose their latest state"
             .to_owned();
         Some(FailingTask { effect, error, for_ms: now.saturating_duration_since(since).as_millis() as i64 })
@@ -96,22 +90,8 @@ impl GroupFile {
 
     /// Writes the file after each change. Runs until it is dropped.
     pub(crate) async fn keep_saving(self: Arc<Self>, runtime: Runtime) {
-        let mut has_failed = false;
-        loop {
-            if !has_failed {
-                self.changed.notified().await;
-            }
-            let file = Arc::clone(&self);
-            let saved = runtime.blocking(move || file.save()).await;
-            if let (Err(error), false) = (&saved, has_failed) {
-                tracing::error!(%error, "failed to save the known Raft groups; retrying. A restart would lose their latest state");
-                *self.failure.lock() = Some((runtime.now(), error.to_string()));
-            } else if saved.is_ok() {
-                *self.failure.lock() = None;
-            }
-            has_failed = saved.is_err();
-            tokio::time::sleep(if has_failed { RETRY } else { WRITES_APART }).await;
-        }
+        let file = Arc::clone(&self);
+        self.saver.run("the known Raft groups", WRITES_APART, &runtime, move || file.save()).await;
     }
 }
 

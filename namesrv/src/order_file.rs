@@ -7,22 +7,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use daemon::Saver;
 use disk::{Disk, DiskError};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use crate::ordered_topics::OrderedTopics;
 use crate::state::{State, keep};
 
 /// The shortest time between two updates of the record, each of which looks at every topic.
 const UPDATES_APART: Duration = Duration::from_millis(200);
-/// How soon a write that has failed is repeated.
-const RETRY: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct OrderFile {
-    /// Notified when the route table may have changed.
-    pub(crate) changed: Notify,
+    /// Learns of every request that may have changed the route table.
+    pub(crate) saver: Saver,
     /// Locked while the file is written. Without a path the record is kept in memory.
     path: Mutex<Option<PathBuf>>,
     /// The revision of the record that the file has.
@@ -31,7 +29,7 @@ pub(crate) struct OrderFile {
 
 impl OrderFile {
     pub(crate) fn new(path: Option<PathBuf>) -> Self {
-        Self { changed: Notify::new(), path: Mutex::new(path), saved: AtomicU64::new(0) }
+        Self { saver: Saver::default(), path: Mutex::new(path), saved: AtomicU64::new(0) }
     }
 
     /// The record in the file. Without it the name server learns the queues again from the brokers that are up.
@@ -73,16 +71,9 @@ impl State {
 
     /// Writes the file after each change. Runs until it is dropped.
     pub(crate) async fn keep_saving_order(self: Arc<Self>) {
-        loop {
-            self.order_file.changed.notified().await;
-            if let Err(error) = self.flush_order().await {
-                tracing::error!(%error, "failed to save the queues of ordered topics; retrying");
-                while self.flush_order().await.is_err() {
-                    tokio::time::sleep(RETRY).await;
-                }
-            }
-            tokio::time::sleep(UPDATES_APART).await;
-        }
+        let state = Arc::clone(&self);
+        let save = move || state.save_order();
+        self.order_file.saver.run("the queues of ordered topics", UPDATES_APART, &self.runtime, save).await;
     }
 
     fn has_unsaved_order(&self) -> bool {

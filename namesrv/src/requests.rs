@@ -70,7 +70,7 @@ impl Handler for Requests {
             let answer = dispatch(&self.state, &request);
             let is_change = |code| code == RequestCode::RegisterBroker || CHANGES.contains(&code);
             if command.request_code().is_some_and(is_change) {
-                self.state.order_file.changed.notify_one();
+                self.state.order_file.saver.note_change();
             }
             if let Some(answer) = answer {
                 reply(&self.state, connection, &command, answer);

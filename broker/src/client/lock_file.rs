@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use daemon::Tasks;
 use disk::{Disk, read_whole, replace_file};
-use runtime::{Runtime, watch};
+use runtime::Runtime;
 
 use super::order_locks::OrderLocks;
 use crate::state::Table;
@@ -25,8 +25,6 @@ pub(crate) struct LockFile {
     locks: Arc<OrderLocks>,
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// The version of the locks that the last write had.
-    written: watch::Sender<u64>,
 }
 
 impl LockFile {
@@ -38,7 +36,7 @@ impl LockFile {
         runtime: Runtime,
         tasks: &Tasks,
     ) -> Arc<Self> {
-        let file = Arc::new(Self { locks, disk, path, written: watch::Sender::new(0) });
+        let file = Arc::new(Self { locks, disk, path });
         if let Err(error) = file.read() {
             tracing::warn!(path = %file.path.display(), error, "ignoring the saved locks of orderly consumers");
         }
@@ -48,9 +46,7 @@ impl LockFile {
 
     /// Waits until the file has the present owners. Requests that wait together share one write.
     pub(crate) async fn until_written(&self) {
-        let version = *self.locks.versions().borrow();
-        let mut written = self.written.subscribe();
-        drop(tokio::time::timeout(SAVED_WITHIN, written.wait_for(|written| *written >= version)).await);
+        let _ = tokio::time::timeout(SAVED_WITHIN, self.locks.saver.until_tried()).await;
     }
 
     /// The `.bak` is not read: it has locks that were released since.
@@ -60,26 +56,8 @@ impl LockFile {
     }
 
     async fn keep_writing(self: Arc<Self>, runtime: Runtime) {
-        let mut versions = self.locks.versions();
-        let mut has_failed = false;
-        loop {
-            let written = *self.written.borrow();
-            drop(versions.wait_for(|version| *version > written).await);
-            let version = *versions.borrow();
-            let file = Arc::clone(&self);
-            let now_ms = runtime.unix_ms();
-            let write = move || replace_file(&*file.disk, &file.path, &file.locks.text_to_save(now_ms));
-            let outcome = runtime.blocking(write).await;
-            if let Err(error) = &outcome
-                && !has_failed
-            {
-                tracing::warn!(%error, "failed to save the locks of orderly consumers; a restart would forget them");
-            }
-            has_failed = outcome.is_err();
-            self.written.send_if_modified(|written| {
-                *written = version;
-                true
-            });
-        }
+        let (file, clock) = (Arc::clone(&self), runtime.clone());
+        let save = move || replace_file(&*file.disk, &file.path, &file.locks.text_to_save(clock.unix_ms()));
+        self.locks.saver.run("the locks of orderly consumers", Duration::ZERO, &runtime, save).await;
     }
 }

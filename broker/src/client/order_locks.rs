@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::Saver;
 use parking_lot::Mutex;
-use runtime::watch;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{Change, Deleted, Effect, StateError, Table, TableId, decode, encode};
@@ -121,19 +121,14 @@ struct Locks {
 pub struct OrderLocks {
     locks: Mutex<Locks>,
     limit: usize,
-    /// Grows with each change that a master has to save.
-    version: watch::Sender<u64>,
+    /// Learns of each change that a master has to save.
+    pub(super) saver: Saver,
 }
 
 impl OrderLocks {
     /// An empty table that keeps at most `limit` locks.
     pub fn new(limit: usize) -> Self {
-        Self { locks: Mutex::default(), limit, version: watch::Sender::new(0) }
-    }
-
-    /// A number that grows with each change that a master has to save.
-    pub(super) fn versions(&self) -> watch::Receiver<u64> {
-        self.version.subscribe()
+        Self { locks: Mutex::default(), limit, saver: Saver::default() }
     }
 
     /// The live locks for a master's file, in the form of a snapshot. Requests wait while they are copied, but not while they are encoded.
@@ -156,10 +151,7 @@ impl OrderLocks {
         let mut locks = self.locks.lock();
         change(&mut locks);
         if std::mem::take(&mut locks.needs_save) {
-            self.version.send_if_modified(|version| {
-                *version += 1;
-                true
-            });
+            self.saver.note_change();
         }
     }
 

@@ -83,7 +83,7 @@ pub(super) fn forget_broker(state: &Arc<State>, request: &Request<'_>) -> Result
         }
         drop(table);
         state.table.write().release_keys(&broker_name);
-        state.order_file.changed.notify_one();
+        state.order_file.saver.note_change();
         state.lost.lock().remove(&broker_name);
         state.departures.lock().forget(&broker_name);
         // It counts also if this write fails: a disk that is full must not keep a broker out.

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use daemon::Saver;
 use disk::{read_whole, replace_file};
 use runtime::Runtime;
 use store_dir::OwnedStore;
@@ -15,23 +16,28 @@ use tokio::sync::watch;
 
 /// A signature counts for so long. RocketMQ 5 fetches its master's tables once a minute.
 const TRUSTED_FOR: Duration = Duration::from_secs(5 * 60);
-/// How often hosts are forgotten, and the file is compared with those that remain.
+/// How often hosts are forgotten, and the shortest time between two writes.
 const PERIOD: Duration = Duration::from_secs(1);
 
 const FILE: &str = "slave_hosts";
 
 /// When each host last signed.
 #[derive(Debug, Default)]
-pub(in crate::local) struct SlaveHosts(watch::Sender<BTreeMap<IpAddr, Instant>>);
+pub(in crate::local) struct SlaveHosts {
+    signed: watch::Sender<BTreeMap<IpAddr, Instant>>,
+    saver: Saver,
+}
 
 impl SlaveHosts {
     pub(in crate::local) fn note(&self, host: IpAddr, now: Instant) {
-        self.0.send_if_modified(|hosts| hosts.insert(host, now).is_none());
+        if self.add(host, now) {
+            self.saver.note_change();
+        }
     }
 
     /// Returns as soon as this host is one of them.
     pub(super) async fn until_signed(&self, host: IpAddr) {
-        let mut hosts = self.0.subscribe();
+        let mut hosts = self.signed.subscribe();
         let _the_sender_is_alive = hosts.wait_for(|hosts| hosts.contains_key(&host)).await;
     }
 
@@ -40,35 +46,42 @@ impl SlaveHosts {
         let saved = read_whole(&**directory.disk(), &directory.facts().root.join(FILE));
         let saved = saved.ok().flatten().unwrap_or_default();
         for host in String::from_utf8_lossy(&saved).lines().filter_map(|line| line.parse().ok()) {
-            self.note(host, now);
+            self.add(host, now);
         }
     }
 
     /// Forgets the hosts that no longer sign, and keeps the others in the file. Never returns.
     pub(super) async fn keep_saved(self: Arc<Self>, directory: Arc<OwnedStore>, runtime: Runtime) {
-        let mut saved = self.text();
-        loop {
-            runtime.grid().sleep(PERIOD).await;
-            self.expire(runtime.now());
-            let text = self.text();
-            if text == saved {
-                continue;
+        let hosts = Arc::clone(&self);
+        let path = directory.facts().root.join(FILE);
+        let save = move || replace_file(&**directory.disk(), &path, hosts.text().as_bytes());
+        let expiring = async {
+            loop {
+                runtime.grid().sleep(PERIOD).await;
+                self.expire(runtime.now());
             }
-            saved.clone_from(&text);
-            let disk = Arc::clone(directory.disk());
-            let path = directory.facts().root.join(FILE);
-            if let Err(error) = runtime.blocking(move || replace_file(&*disk, &path, text.as_bytes())).await {
-                tracing::warn!(%error, "failed to save the hosts of the slaves");
-            }
-        }
+        };
+        tokio::join!(biased; self.saver.run("the hosts of the slaves", PERIOD, &runtime, save), expiring);
+    }
+
+    /// Returns whether the host is new.
+    fn add(&self, host: IpAddr, now: Instant) -> bool {
+        self.signed.send_if_modified(|hosts| hosts.insert(host, now).is_none())
     }
 
     fn expire(&self, now: Instant) {
-        self.0.send_modify(|hosts| hosts.retain(|_, signed| now < *signed + TRUSTED_FOR));
+        let has_forgotten = self.signed.send_if_modified(|hosts| {
+            let before = hosts.len();
+            hosts.retain(|_, signed| now < *signed + TRUSTED_FOR);
+            hosts.len() < before
+        });
+        if has_forgotten {
+            self.saver.note_change();
+        }
     }
 
     fn text(&self) -> String {
-        self.0.borrow().keys().map(|host| host.to_string() + "\n").collect()
+        self.signed.borrow().keys().map(|host| host.to_string() + "\n").collect()
     }
 }
 
