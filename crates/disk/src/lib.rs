@@ -9,6 +9,7 @@ mod file_lock;
 mod file_map;
 mod group_flush;
 mod mapped;
+mod overload;
 mod pinned;
 mod planted;
 mod platform;
@@ -25,6 +26,7 @@ pub use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Released, Spac
 pub use error::DiskError;
 pub use group_flush::GroupFlush;
 pub use mapped::prefetch;
+pub use overload::{Backlog, SEND_WAIT_MAX};
 pub use pinned::pin;
 pub use planted::{Bug, planted};
 pub use rare::{Rare, reached};

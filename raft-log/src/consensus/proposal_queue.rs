@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Buf;
+use disk::Backlog;
 
 use crate::consensus::pipeline::{LaneLoad, Load};
 use crate::storage::batch::{Batch, Proposal};
@@ -203,20 +204,13 @@ impl ProposalQueue {
         late
     }
 
-    /// Whether to refuse the oldest record, which has waited for this long. While more records wait than can be in flight, younger ones
-    /// make better use of the disks: its proposer may give up before the commit, or the disks cannot take all of them in time.
+    /// Whether to refuse the oldest record, which has waited for this long.
     fn is_late(&self, waited: Duration, commit_time: Duration) -> bool {
         let Limits { in_flight_max, bytes_max, records_max, wait_max, .. } = self.limits;
         let count = self.records.waiting.len();
         let entries =
             self.records.bytes.div_ceil(bytes_max).max(count.div_ceil(records_max as usize)).min(count);
-        if entries <= in_flight_max {
-            return waited >= wait_max;
-        }
-        // An entry waits for one sync or for two, depending on the moment of its write.
-        let slow_commit = commit_time * 5 / 2;
-        let all_committed = commit_time.saturating_mul((entries / in_flight_max) as u32);
-        waited + slow_commit >= wait_max || all_committed > wait_max
+        Backlog { waited, batches: entries, places: in_flight_max, commit_time }.is_oldest_late(wait_max)
     }
 
     /// Empties the queue.

@@ -14,8 +14,6 @@ use crate::{LogError, OnAppended, UnknownCause};
 
 /// How long a put waits for its majority. Source: DLedger's `maxWaitAckMs`, 2,500; clients give up after 3 s.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(2_500);
-/// How long a send waits for its entry. The log checks with each heartbeat, so the send is refused before its outcome is unknown.
-pub(in crate::raft) const APPENDED_WITHIN: Duration = Duration::from_millis(2_440);
 
 /// The waiting puts, oldest first.
 #[derive(Default)]

@@ -16,7 +16,6 @@ use runtime::Runtime;
 use store::{MessageStore, Record, SPACER};
 use store_dir::{Facts, mark};
 
-use crate::raft::appending::in_flight::APPENDED_WITHIN;
 use crate::raft::appending::size_limits::proposal_bytes_max;
 use crate::raft::appending::stamper::QueueStamper;
 use crate::raft::applying::apply::{Applier, Sink};
@@ -245,7 +244,7 @@ impl<'a> LogParts<'a> {
             bulk_budget: Arc::clone(&self.bulk_budget),
             is_record: Some(is_record),
             proposal_bytes_max: proposal_bytes_max(self.segments.segment_bytes()),
-            wait_max: APPENDED_WITHIN,
+            wait_max: disk::SEND_WAIT_MAX,
             command_head_bytes: Some(VERSION_BYTES),
             version_max: version_max(keys).0,
             flush_interval: self.config.store.flush_interval.duration(),
