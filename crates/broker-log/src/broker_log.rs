@@ -86,7 +86,7 @@ pub struct Append {
     pub records: BytesMut,
     /// Whether the producer's answer waits for the disk and the slave, where the configuration asks for that.
     pub wait: bool,
-    /// Whether a producer waits for the outcome. A Raft group then refuses messages that it cannot acknowledge in time.
+    /// Whether a producer waits for the outcome. The log then refuses messages that it cannot acknowledge in time.
     pub is_awaited: bool,
     /// How full the disk may be.
     pub admission: Admission,

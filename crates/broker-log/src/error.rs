@@ -38,7 +38,7 @@ pub enum LogError {
     /// Too many requests wait already.
     #[error("[OVERLOAD]system busy, start flow control for a while")]
     Busy,
-    /// A send has waited too long for its entry.
+    /// A send has waited too long to be written.
     #[error(
         "the message was not stored, because it would not have been acknowledged in time: the broker is overloaded, or its disks are \
          slow. Send it again"
@@ -148,6 +148,7 @@ impl From<StoreError> for LogError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Busy { .. } => Self::Busy,
+            StoreError::Overloaded => Self::Overloaded,
             StoreError::DiskFull { .. } => Self::DiskFull,
             StoreError::ShuttingDown => Self::Stopping,
             StoreError::Unconfirmed => Self::Unknown(UnknownCause::NotFlushed),

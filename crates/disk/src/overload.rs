@@ -14,7 +14,7 @@ pub struct Backlog {
     pub batches: usize,
     /// How many batches the log takes in one round.
     pub places: usize,
-    /// How long a round takes: the faster of the last two, so that one stall refuses nothing.
+    /// How long a round has lately taken. The slowest one does not count, so that one stall refuses nothing.
     pub commit_time: Duration,
 }
 

@@ -25,6 +25,9 @@ pub enum StoreError {
         /// Their bytes.
         bytes: usize,
     },
+    /// A send has waited too long for the disk or the slave to catch up; nothing of it was or will be stored.
+    #[error("the message was not stored, because it would not have been acknowledged in time")]
+    Overloaded,
     /// The disk is too full to take messages; nothing of this put was or will be stored.
     #[error(
         "the disk is {used_percent} % full, messages are refused. The limit is diskSpaceWarningLevelRatio"

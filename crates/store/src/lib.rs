@@ -24,7 +24,8 @@ mod waiting;
 
 pub use commit_log::dispatch::Fit;
 pub use commit_log::{
-    Done, LIGHT_DELETIONS_QUEUE, OnPut, Put, PutResult, PutStatus, Record, Replication, SPACER, find_damage,
+    Done, LIGHT_DELETIONS_QUEUE, OnPut, Put, PutResult, PutStatus, Record, Replication, Requester, SPACER,
+    find_damage,
 };
 pub use config::{ConfigFault, DELAY_LEVELS, FlushDiskType, ReadLimits, StoreConfig, parse_delay_levels};
 pub use consume_queue::{ConsumeQueue, ConsumeQueueUnit, QueueOffsetAssigner, UNIT_BYTES};

@@ -13,7 +13,7 @@ use protocol::body::HARuntimeInfo;
 use remoting::event_loop_tick::{self, AtEnd};
 use runtime::watch;
 use runtime::{Runtime, Worker, critical};
-use store::{MessageStore, Put};
+use store::{MessageStore, Put, Requester};
 use store_dir::OwnedStore;
 
 use super::ha::{Ha, HaRole, SlaveRole, saved_slaves};
@@ -218,12 +218,13 @@ impl LocalLog {
 
 impl BrokerLog for LocalLog {
     fn append(&self, append: Append) {
-        let Append { queue, records, wait, admission, done, .. } = append;
+        let Append { queue, records, wait, is_awaited, admission, done } = append;
         if let HaRole::Slave(_) = self.role {
             return done.appended(Err(LogError::NotLeader { leader: None }));
         }
         let is_appended_here = event_loop_tick::at_end(&self.append_at_end);
-        self.store.put_as(admission, Put { queue, records, wait, done }, is_appended_here);
+        let requester = if is_awaited { Requester::Producer } else { Requester::Other };
+        self.store.put_as(admission, requester, Put { queue, records, wait, done }, is_appended_here);
     }
 
     fn propose(&self, changes: &[Change], done: OnApplied) {

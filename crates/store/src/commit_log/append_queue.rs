@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use runtime::Wake;
 use std::time::Instant;
 
-use super::put::Put;
+use super::put::{Put, Requester};
 use crate::error::StoreError;
 
 /// Called with the log's end after raw bytes were stored.
@@ -18,9 +18,11 @@ pub(crate) type RawDone = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
 /// Something to append.
 pub(crate) enum AppendRequest {
     /// Messages that get their places here.
-    Put { put: Put, began: Instant },
+    Put { put: Put, requester: Requester, began: Instant },
     /// Bytes that have their place already.
     Raw { position: u64, parts: Vec<Bytes>, done: RawDone },
+    /// Nothing new: the appender looks at the sends that wait for room.
+    Resume,
 }
 
 impl AppendRequest {
@@ -28,6 +30,7 @@ impl AppendRequest {
         match self {
             Self::Put { put, .. } => put.records.len(),
             Self::Raw { parts, .. } => parts.iter().map(Bytes::len).sum(),
+            Self::Resume => 0,
         }
     }
 
@@ -36,6 +39,7 @@ impl AppendRequest {
         match self {
             Self::Put { put, .. } => put.done.done(Err(error)),
             Self::Raw { done, .. } => done(Err(error)),
+            Self::Resume => {}
         }
     }
 }
@@ -213,7 +217,7 @@ mod tests {
     fn positions(taken: &Taken<'_, ()>) -> Vec<u64> {
         let position = |request: &AppendRequest| match request {
             AppendRequest::Raw { position, .. } => *position,
-            AppendRequest::Put { .. } => unreachable!("the test puts nothing"),
+            AppendRequest::Put { .. } | AppendRequest::Resume => unreachable!("the test puts nothing"),
         };
         taken.requests.iter().map(position).collect()
     }

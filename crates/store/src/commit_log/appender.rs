@@ -6,6 +6,7 @@
 //! a queue's offsets.
 
 mod raw;
+mod sends;
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -22,9 +23,10 @@ use self::raw::RawRun;
 use super::append_queue::{AppendQueue, AppendRequest, Taken};
 use super::group_commit::{AppendedBatch, AppendedPut, Completion, QueuedUnit};
 use super::light_records::{add_all_light, stamp_light};
-use super::put::{Put, PutResult, PutStatus};
+use super::put::{Put, PutResult, PutStatus, Requester};
 use super::record::{IndexedProperties, Record, fill_checksum};
 use super::store_times::next_store_time;
+use super::waiting_sends::WaitingSends;
 use crate::config::FlushDiskType;
 use crate::consume_queue::ConsumeQueueUnit;
 use crate::error::StoreError;
@@ -57,7 +59,9 @@ impl Work for AppendWork {
 
 /// Refuses new requests, and appends the rest on the calling thread.
 pub(crate) fn close(queue: &AppendQueue<CommitLogAppender>) {
-    append_rounds(queue, queue.close(), usize::MAX);
+    let mut taken = queue.close();
+    taken.appender.is_closing = true;
+    append_rounds(queue, taken, usize::MAX);
 }
 
 /// Appends the waiting requests on the calling thread, unless another thread appends: that one looks again before it stops.
@@ -89,6 +93,11 @@ pub(crate) struct CommitLogAppender {
     end: LogEnd,
     /// The machine's clock when this round began. It may have been set back since the last message.
     now: i64,
+    /// When this round began.
+    began: Instant,
+    waiting: WaitingSends<Put>,
+    /// Whether this is the last round, in which no send waits for room.
+    is_closing: bool,
 }
 
 /// Puts that have their offsets and are not written yet.
@@ -114,6 +123,7 @@ struct Run {
 
 struct PlannedPut {
     put: Put,
+    requester: Requester,
     began: Instant,
     result: PutResult,
     units: usize,
@@ -126,11 +136,18 @@ struct PlannedPut {
 
 impl CommitLogAppender {
     pub(crate) fn new(state: Arc<StoreState>, flush: Arc<GroupFlush>, end: LogEnd) -> Self {
-        Self { state, flush, end, now: end.timestamp }
+        let (began, waiting) = (state.now(), WaitingSends::new());
+        Self { state, flush, end, now: end.timestamp, began, waiting, is_closing: false }
     }
 
     fn append(&mut self, requests: &mut Vec<AppendRequest>) {
-        self.state.counters.append_begins(self.state.now());
+        self.began = self.state.now();
+        self.state.counters.append_begins(self.began);
+        let mut room = self.state.group_commit.window.lock().room(self.began);
+        if self.is_closing {
+            room.limit = u64::MAX;
+        }
+        let had_waiting = self.waiting.len() > 0;
         self.now = self.state.hooks.runtime.unix_ms();
         self.end.timestamp = next_store_time(self.end.timestamp, self.now);
         let mut plan = Plan::default();
@@ -141,10 +158,11 @@ impl CommitLogAppender {
                 continue;
             }
             match request {
-                AppendRequest::Put { put, began } => {
+                AppendRequest::Put { put, requester, began } => {
                     self.write_raw(std::mem::take(&mut raw));
-                    self.place(&mut plan, put, began);
+                    self.admit(&mut plan, put, requester, began, room);
                 }
+                AppendRequest::Resume => {}
                 AppendRequest::Raw { position, parts, done } => {
                     self.write(std::mem::take(&mut plan));
                     self.gather_raw(&mut raw, position, parts, done);
@@ -154,15 +172,24 @@ impl CommitLogAppender {
                 }
             }
         }
+        if self.state.is_failed() {
+            self.refuse_waiting(&StoreError::Failed);
+        }
+        let has_refused = self.admit_waiting(&mut plan, room);
         self.write(plan);
         self.write_raw(raw);
+        if had_waiting || has_refused || self.waiting.len() > 0 {
+            self.state.move_window(|window| {
+                window.note_waiting(self.waiting.len(), has_refused.then_some(self.began))
+            });
+        }
         self.state.counters.append_ended();
     }
 
     /// Gives a put its offsets in the log and in its queue, or refuses it.
-    fn place(&mut self, plan: &mut Plan, put: Put, began: Instant) {
+    fn place(&mut self, plan: &mut Plan, put: Put, requester: Requester, began: Instant) {
         let (units, keys) = (plan.units.len(), plan.keys.len());
-        match self.try_place(plan, put, began) {
+        match self.try_place(plan, put, requester, began) {
             Ok(()) => {}
             Err((put, error)) => {
                 plan.units.truncate(units);
@@ -173,7 +200,13 @@ impl CommitLogAppender {
         }
     }
 
-    fn try_place(&mut self, plan: &mut Plan, mut put: Put, began: Instant) -> Result<(), (Put, StoreError)> {
+    fn try_place(
+        &mut self,
+        plan: &mut Plan,
+        mut put: Put,
+        requester: Requester,
+        began: Instant,
+    ) -> Result<(), (Put, StoreError)> {
         if put.queue.is_deleted() {
             let topic = put.queue.topic().to_string();
             let error = StoreError::QueueDeleted { topic, queue_id: put.queue.queue_id() };
@@ -235,7 +268,8 @@ impl CommitLogAppender {
             store_timestamp: self.end.timestamp,
         };
         let (units, keys) = (plan.units.len() - units_before, plan.keys.len() - keys_before);
-        plan.puts.push(PlannedPut { put, began, result, units, keys, is_light, end: self.end.position });
+        let end = self.end.position;
+        plan.puts.push(PlannedPut { put, requester, began, result, units, keys, is_light, end });
         let run = plan.runs.last_mut().expect("a run is open");
         run.puts_end = plan.puts.len();
         run.end = self.end;
@@ -381,11 +415,11 @@ impl CommitLogAppender {
         let now = self.state.now();
         let mut puts = Vec::with_capacity(plan.puts.len());
         let mut light = LightBatch::default();
-        for PlannedPut { put, began, result, units, is_light, end, .. } in plan.puts {
+        for PlannedPut { put, requester, began, result, units, is_light, end, .. } in plan.puts {
             if is_light {
                 add_all_light(&mut light, &put.records);
             }
-            let completion = Completion { done: put.done, result, began };
+            let completion = Completion { done: put.done, result, requester, began };
             // A producer that does not want to wait is answered before the message is on the disk.
             let completion = if put.wait || is_async {
                 Some(completion)
@@ -411,6 +445,7 @@ impl CommitLogAppender {
 
     fn publish(&self, batch: AppendedBatch, is_async: bool) {
         let position = batch.end.position;
+        self.state.group_commit.window.lock().wrote(position, self.began);
         self.state.group_commit.push(batch);
         self.state.written.store(position, Ordering::Release);
         if self.state.is_failed() {

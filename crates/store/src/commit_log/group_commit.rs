@@ -6,14 +6,16 @@
 //! when the flush has passed it, and a put that waits for a slave is answered when the slave has passed it.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::append_queue::RawDone;
-use super::put::{Done, PutResult, PutStatus};
+use super::append_queue::{AppendQueue, AppendRequest, Fetched, RawDone};
+use super::appender::CommitLogAppender;
+use super::put::{Done, PutResult, PutStatus, Requester};
 use super::record::Record;
+use super::window::Window;
 use crate::config::FlushDiskType;
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity};
 use crate::error::StoreError;
@@ -79,6 +81,7 @@ pub(crate) struct QueuedUnit {
 pub(crate) struct Completion {
     pub(crate) done: Done,
     pub(crate) result: PutResult,
+    pub(crate) requester: Requester,
     pub(crate) began: Instant,
 }
 
@@ -95,6 +98,10 @@ pub(crate) struct GroupCommit {
     /// Where the visible log ends. Locked by the thread that makes messages visible.
     pub(super) applying: Mutex<LogEnd>,
     replication: Mutex<Waits>,
+    /// Locked after `applying`, and before `replication`.
+    pub(super) window: Mutex<Window>,
+    /// The queue of the appender, which has the sends that wait for room in the window.
+    pub(crate) queue: OnceLock<Weak<AppendQueue<CommitLogAppender>>>,
 }
 
 struct Waits {
@@ -112,7 +119,13 @@ impl std::fmt::Debug for GroupCommit {
 impl GroupCommit {
     pub(crate) fn new(end: LogEnd) -> Self {
         let waits = Waits { mode: Replication::Off, replicated: 0, held: VecDeque::new() };
-        Self { pending: Mutex::default(), applying: Mutex::new(end), replication: Mutex::new(waits) }
+        Self {
+            pending: Mutex::default(),
+            applying: Mutex::new(end),
+            replication: Mutex::new(waits),
+            window: Mutex::new(Window::at(end.position)),
+            queue: OnceLock::new(),
+        }
     }
 
     pub(crate) fn push(&self, batch: AppendedBatch) {
@@ -136,6 +149,19 @@ impl GroupCommit {
 
     pub(crate) fn restart_at(&self, end: LogEnd) {
         *self.applying.lock() = end;
+        *self.window.lock() = Window::at(end.position);
+    }
+
+    /// How many sends wait for room in the window.
+    pub(crate) fn waiting_sends(&self) -> usize {
+        self.window.lock().waiting()
+    }
+
+    /// Has the appender look at the sends that wait. A queue that is full or closed refuses this, but then an append follows anyway.
+    fn resume_appends(&self) {
+        if let Some(queue) = self.queue.get().and_then(Weak::upgrade) {
+            let _ = queue.push(AppendRequest::Resume, Fetched::ByThread);
+        }
     }
 
     /// Answers everything that waits with an error: the disk failed, and what it kept is unknown.
@@ -192,7 +218,35 @@ impl StoreState {
             is_settled = false;
         }
         if !is_settled {
+            self.move_window(|window| window.flushed(end.position));
             self.hooks.listener.settled();
+        }
+    }
+
+    /// Notes that the log is about to be synced up to this position.
+    pub(crate) fn sync_begins(&self, position: u64) {
+        self.move_window(|window| window.syncs_to(position));
+    }
+
+    /// Changes the window, notes which puts still wait for the slave, and lets waiting sends in if that has made room.
+    pub(super) fn move_window(&self, change: impl FnOnce(&mut Window)) {
+        let now = self.now();
+        let mut window = self.group_commit.window.lock();
+        change(&mut window);
+        let begin = |held: &Held| held.completion.result.physical_offsets.first().copied();
+        window.confirm(self.group_commit.replication.lock().held.front().and_then(begin), now);
+        let lets_one_in = window.lets_one_in(now);
+        drop(window);
+        if lets_one_in {
+            self.group_commit.resume_appends();
+        }
+    }
+
+    /// Answers puts that no longer wait for the slave.
+    fn release(&self, released: Vec<Held>, status: PutStatus, now: Instant) {
+        if !released.is_empty() {
+            released.into_iter().for_each(|held| self.answer(held.completion, status, now));
+            self.move_window(|_| {});
         }
     }
 
@@ -307,10 +361,7 @@ impl StoreState {
             let count = waits.held.partition_point(|held| held.end <= position);
             waits.held.drain(..count).collect()
         };
-        let now = self.now();
-        for held in released {
-            self.answer(held.completion, PutStatus::Ok, now);
-        }
+        self.release(released, PutStatus::Ok, self.now());
     }
 
     /// Sets whether puts wait for a slave. Puts that wait already are answered by the new mode.
@@ -327,10 +378,7 @@ impl StoreState {
             }
         };
         let status = if mode == Replication::Off { PutStatus::Ok } else { PutStatus::SlaveNotAvailable };
-        let now = self.now();
-        for held in released {
-            self.answer(held.completion, status, now);
-        }
+        self.release(released, status, self.now());
     }
 
     /// Whether a put may have to wait for more than its own append.
@@ -359,8 +407,10 @@ impl StoreState {
             is_waiting |= waits.held.len() > count;
             waits.held.drain(..count).collect()
         };
-        for held in held {
-            self.answer(held.completion, PutStatus::FlushSlaveTimeout, now);
+        self.release(held, PutStatus::FlushSlaveTimeout, now);
+        if self.group_commit.waiting_sends() > 0 {
+            is_waiting = true;
+            self.group_commit.resume_appends();
         }
         is_waiting
     }
@@ -368,10 +418,7 @@ impl StoreState {
     /// Answers the puts that wait for a slave, because the store closes.
     pub(crate) fn release_held(&self) {
         let held: Vec<Held> = self.group_commit.replication.lock().held.drain(..).collect();
-        let now = self.now();
-        for held in held {
-            self.answer(held.completion, PutStatus::FlushSlaveTimeout, now);
-        }
+        self.release(held, PutStatus::FlushSlaveTimeout, self.now());
     }
 }
 

@@ -15,6 +15,8 @@ mod page_checksums;
 mod put;
 mod record;
 pub(crate) mod store_times;
+mod waiting_sends;
+mod window;
 
 pub(crate) use append_queue::{AppendQueue, AppendRequest, Fetched};
 pub(crate) use appender::{AppendWork, CommitLogAppender, append_here, close};
@@ -29,7 +31,7 @@ pub(crate) use log_files::{LogFile, list as list_files, prepare as prepare_files
 pub(crate) use log_reader::{LogReader, RECORD_BYTES_MAX};
 pub use log_reader::{SPACER, find_damage};
 pub(crate) use page_checksums::{PAGE_BYTES, PageChecksums};
-pub use put::{Done, OnPut, Put, PutResult, PutStatus};
+pub use put::{Done, OnPut, Put, PutResult, PutStatus, Requester};
 pub use record::Record;
 pub(crate) use record::{
     HEAD_BYTES, IndexedProperties, body_crc_of, fill_checksum, properties_of, queue_offset,

@@ -38,6 +38,15 @@ pub struct Put {
     pub done: Done,
 }
 
+/// Who has asked for a put.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Requester {
+    /// A producer that waits for the outcome, and can repeat a send that an overloaded master has refused.
+    Producer,
+    /// A one-way producer, a consumer that returns a message, or the broker itself.
+    Other,
+}
+
 impl fmt::Debug for Put {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Put")

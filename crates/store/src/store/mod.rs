@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use runtime::Worker;
 
 use crate::commit_log::{
-    self, AppendQueue, AppendRequest, CommitLogAppender, Fetched, FlushMark, LogReader, Put,
+    self, AppendQueue, AppendRequest, CommitLogAppender, Fetched, FlushMark, LogReader, Put, Requester,
 };
 use crate::config::ReadLimits;
 use crate::consume_queue::{ConsumeQueue, HOLE_MAX};
@@ -128,13 +128,13 @@ impl MessageStore {
 
     /// Stores messages. `done` is called exactly once for a put that is accepted, and never for one that is refused here.
     pub fn put(&self, put: Put) -> Result<(), StoreError> {
-        self.try_put(put, Fetched::ByThread, Admission::Send).map_err(|(error, _)| error)
+        self.try_put(put, Fetched::ByThread, Admission::Send, Requester::Producer).map_err(|(error, _)| error)
     }
 
     /// Stores messages like `put`, but does not wake the append thread: the caller calls `append_here` as soon as it has put all that
     /// it has.
     pub fn put_to_append(&self, put: Put) -> Result<(), StoreError> {
-        self.try_put(put, Fetched::ByPusher, Admission::Send).map_err(|(error, _)| error)
+        self.try_put(put, Fetched::ByPusher, Admission::Send, Requester::Producer).map_err(|(error, _)| error)
     }
 
     /// Appends the waiting puts on this thread, and answers them. If another thread appends already, that one does it. Not to be
@@ -147,9 +147,9 @@ impl MessageStore {
 
     /// Stores messages; `done` gets every outcome, a refusal included. `is_appended_here` says that the caller appends them with
     /// `append_here` soon.
-    pub fn put_as(&self, admission: Admission, put: Put, is_appended_here: bool) {
+    pub fn put_as(&self, admission: Admission, requester: Requester, put: Put, is_appended_here: bool) {
         let fetched = if is_appended_here { Fetched::ByPusher } else { Fetched::ByThread };
-        if let Err((error, request)) = self.try_put(put, fetched, admission) {
+        if let Err((error, request)) = self.try_put(put, fetched, admission, requester) {
             request.refuse(error);
         }
     }
@@ -160,8 +160,9 @@ impl MessageStore {
         put: Put,
         fetched: Fetched,
         admission: Admission,
+        requester: Requester,
     ) -> Result<(), (StoreError, AppendRequest)> {
-        let request = AppendRequest::Put { put, began: self.state.now() };
+        let request = AppendRequest::Put { put, requester, began: self.state.now() };
         let outcome = match (self.refusal(admission), &self.writer) {
             (Some(error), _) => Err((error, request)),
             (None, None) => Err((StoreError::ForeignLog, request)),
@@ -413,7 +414,8 @@ impl MessageStore {
             disk_used: space.used,
             disk_total: space.total,
             disk_available: space.available,
-            puts_waiting: self.writer.as_ref().map_or(0, |writer| writer.queue.len()),
+            puts_waiting: self.writer.as_ref().map_or(0, |writer| writer.queue.len())
+                + state.group_commit.waiting_sends(),
             ..state.counters.figures(state.now())
         })
     }

@@ -54,7 +54,10 @@ pub(super) fn start_writer(state: &Arc<StoreState>, end: LogEnd) -> Result<Write
         FlushDiskType::Sync => None,
     };
     let (of_sync, of_synced) = (state.clone(), state.clone());
-    let sync = move |from, to| of_sync.segments.sync(from, to);
+    let sync = move |from, to| {
+        of_sync.sync_begins(to);
+        of_sync.segments.sync(from, to)
+    };
     let mut mark = FlushMark::new(state.disk.clone(), &state.config.root, state.segments.segment_bytes());
     let synced = move |result: Result<u64, DiskError>| match result {
         Ok(position) => {
@@ -70,6 +73,7 @@ pub(super) fn start_writer(state: &Arc<StoreState>, end: LogEnd) -> Result<Write
     let flush = GroupFlush::start(&state.hooks.runtime, "store-flush", end.position, interval, sync, synced)?;
     let flush = Arc::new(flush);
     let appender = CommitLogAppender::new(state.clone(), flush.clone(), end);
-    let queue = AppendQueue::new(appender, state.config.puts_max, state.config.put_bytes_max);
-    Ok(Writer { queue: Arc::new(queue), flush })
+    let queue = Arc::new(AppendQueue::new(appender, state.config.puts_max, state.config.put_bytes_max));
+    state.group_commit.queue.get_or_init(|| Arc::downgrade(&queue));
+    Ok(Writer { queue, flush })
 }

@@ -6,13 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use disk::{Disk, OpenHow};
 use doubles::MemDisk;
 use protocol::message::MessageView;
 use runtime::{Clock, Runtime};
-use store::{FlushDiskType, GetStatus, Hooks, KeyQuery, MessageStore, StoreError};
+use store::{
+    Admission, FlushDiskType, GetStatus, Hooks, KeyQuery, MessageStore, Put, PutResult, Requester, StoreError,
+};
 
 use crate::rig::{ANSWERED_WITHIN, HOUR, Rig, record, request};
 
@@ -316,7 +319,13 @@ fn a_queue_found_damaged_while_the_store_serves_stops_no_other_and_is_whole_afte
     rig.store = Some(MessageStore::open(rig.config.clone(), Arc::new(rig.disk.clone()), hooks).unwrap());
     assert_eq!(["A", "B"].map(|topic| rig.drain(topic, 0).len()), [40, 40]);
     assert!(rig.store().read(&request("C", 0, 0)).is_err(), "an error, not an empty queue");
-    assert_eq!(rig.send("C", 0, b"next").queue_offset, 40);
+    // By this clock, a producer's send would have waited too long.
+    let (sender, stored) = channel();
+    let done = Box::new(move |result: Result<PutResult, StoreError>| drop(sender.send(result)));
+    let queue = rig.store().queue("C", 0).unwrap();
+    let put = Put { queue, records: record("C", 0, b"next", ""), wait: true, done };
+    rig.store().put_as(Admission::Send, Requester::Other, put, false);
+    assert_eq!(stored.recv_timeout(ANSWERED_WITHIN).unwrap().unwrap().queue_offset, 40);
     assert_eq!(rig.read("C", 0, 40).count, 1);
     rig.store().write_out_queues().unwrap();
     rig.store().checkpoint().unwrap();

@@ -6,5 +6,6 @@ mod full_disk;
 mod guarantees;
 mod message_kinds;
 mod new_consumer_group;
+mod overload;
 mod parked_transactions;
 mod reset_offsets;

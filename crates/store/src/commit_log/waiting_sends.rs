@@ -1,0 +1,58 @@
+//! The sends that wait for room in a master's window, and which of them have waited too long. Rules without I/O.
+//!
+//! Always true: sends leave in the order of their arrival. Only a send whose producer waits for the outcome is here.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use disk::{Backlog, SEND_WAIT_MAX};
+
+use super::window::Room;
+
+/// The most bytes that wait, besides those of one round.
+const BYTES_MAX: u64 = 256 << 20;
+
+/// The waiting sends, oldest first, each with its size and the time of its arrival.
+pub(super) struct WaitingSends<T> {
+    sends: VecDeque<(T, u64, Instant)>,
+    bytes: u64,
+}
+
+impl<T> WaitingSends<T> {
+    pub(super) fn new() -> Self {
+        Self { sends: VecDeque::new(), bytes: 0 }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.sends.len()
+    }
+
+    /// Whether a new send may be written at once to a log that ends at `end`. It may have waited for a write that was blocked.
+    pub(super) fn may_pass(&self, arrived: Instant, end: u64, room: Room, now: Instant) -> bool {
+        self.sends.is_empty() && end < room.limit && now < arrived + SEND_WAIT_MAX
+    }
+
+    pub(super) fn push(&mut self, send: T, bytes: u64, arrived: Instant) {
+        self.bytes += bytes;
+        self.sends.push_back((send, bytes, arrived));
+    }
+
+    /// Takes the oldest send, with the time of its arrival.
+    pub(super) fn pop(&mut self) -> Option<(T, Instant)> {
+        let (send, bytes, arrived) = self.sends.pop_front()?;
+        self.bytes -= bytes;
+        Some((send, arrived))
+    }
+
+    /// Takes the oldest send if it has to be refused, while the log ends at `end`.
+    pub(super) fn pop_late(&mut self, end: u64, room: Room, now: Instant) -> Option<T> {
+        let (.., arrived) = self.sends.front()?;
+        let without_room = self.bytes.saturating_sub(room.limit.saturating_sub(end));
+        // The rounds grow if the disk takes more, so the number of further batches does not show how long they will take.
+        let batches = if self.sends.len() > 1 && without_room > room.kept_bytes { 2 } else { 1 };
+        let waited = now.saturating_duration_since(*arrived);
+        let backlog = Backlog { waited, batches, places: 1, commit_time: room.commit_time };
+        let is_late = backlog.is_oldest_late(SEND_WAIT_MAX) || self.bytes > BYTES_MAX + room.round_bytes;
+        if is_late { self.pop().map(|(send, _)| send) } else { None }
+    }
+}
