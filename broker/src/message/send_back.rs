@@ -147,7 +147,7 @@ struct Back<'a> {
     header: &'a ConsumerSendMsgBackRequestHeader,
     original: &'a MessageView<'a>,
     is_dead: bool,
-    /// Whether the copy waits for the disk and the slave, as a send does.
+    /// Whether the copy waits for the disk, and for a second for the slave.
     wait: bool,
 }
 

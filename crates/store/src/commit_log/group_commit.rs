@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -26,6 +26,10 @@ use crate::state::{LogEnd, StoreState};
 
 /// A queue with this many units in memory is written out at once; as a rule the maintenance writes it out much earlier.
 pub(crate) const UNWRITTEN_MAX: usize = 65_536;
+
+/// Any put but a producer's send waits for the slave until this long after it began. Its request succeeds without the slave too, and a
+/// client that gives up, after 3 s, stores a second copy.
+const OTHERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Whether puts wait for a slave (SYNC_MASTER).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -337,6 +341,10 @@ impl StoreState {
             Replication::Unavailable => PutStatus::SlaveNotAvailable,
             Replication::Awaited if waits.replicated < end => {
                 let deadline = now + self.config.slave_timeout;
+                let deadline = match completion.requester {
+                    Requester::Producer => deadline,
+                    Requester::Other => deadline.min(completion.began + OTHERS_WAIT_MAX),
+                };
                 waits.held.push_back(Held { end, deadline, completion });
                 return;
             }
@@ -403,9 +411,11 @@ impl StoreState {
         }
         let held: Vec<Held> = {
             let mut waits = self.group_commit.replication.lock();
-            let count = waits.held.iter().take_while(|held| held.deadline <= now).count();
-            is_waiting |= waits.held.len() > count;
-            waits.held.drain(..count).collect()
+            let mut all = Vec::from(std::mem::take(&mut waits.held));
+            let expired = all.extract_if(.., |held| held.deadline <= now).collect();
+            is_waiting |= !all.is_empty();
+            waits.held = all.into();
+            expired
         };
         self.release(held, PutStatus::FlushSlaveTimeout, now);
         if self.group_commit.waiting_sends() > 0 {

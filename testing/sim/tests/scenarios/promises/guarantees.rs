@@ -15,6 +15,7 @@ everywhere!(
     a_failed_sync_ends_the_process_and_loses_no_acknowledged_message,
     a_confirmed_topic_and_group_survive_a_power_cut,
     a_confirmed_reset_survives_a_power_cut,
+    a_hanging_slave_or_follower_lets_no_send_back_commit_or_recall_time_out,
     a_group_continues_where_it_first_asked,
     a_stopped_group_reads_added_queues_from_their_first_messages,
     a_running_consumer_gets_all_that_follows_a_loss,
@@ -94,6 +95,36 @@ async fn a_confirmed_topic_and_group_survive_a_power_cut(cell: Cell) {
     site.ask(RemotingCommand::request(RequestCode::GetTopicConfig).with_ext("topic", "New")).await;
     site.send_to("New", "first").await;
     site.expect(BILLING, "first").await;
+}
+
+async fn a_hanging_slave_or_follower_lets_no_send_back_commit_or_recall_time_out(cell: Cell) {
+    let mut site = cell.start().await;
+    let producer = site.transactional(Decision::Unknown).await;
+    let half = site.begin(&producer, "paid").await;
+    let recalled = site.send_due_in("recalled", 30).await;
+    site.consume(OF_PAYMENTS).await.stop().await;
+    site.send("failed").await;
+    let position = site.look_up(ORDERS, "failed").await[0];
+    let send_back = RemotingCommand::request(RequestCode::ConsumerSendMsgBack)
+        .with_ext("offset", &position.to_string())
+        .with_ext("group", BILLING)
+        .with_ext("delayLevel", "-1");
+    let leader = site.leader(FIRST).expect("a leader").number();
+    let other = site.machines(FIRST).iter().find(|machine| machine.number() != leader);
+    other.inspect(|machine| machine.pause(true));
+    let began = tokio::time::Instant::now();
+    let (_, (), recall) = tokio::join!(biased; site.ask(send_back), site.end(&half, Decision::Commit), site.producer().recall(&recalled));
+    assert!(
+        recall.is_ok() && began.elapsed() < Duration::from_millis(2_500),
+        "{recall:?}, {:?}",
+        began.elapsed()
+    );
+    other.inspect(|machine| machine.pause(false));
+    site.outage(Outage::PowerCutOfAll).await;
+    let store = &site.leader(FIRST).and_then(|leader| leader.broker()).expect("a leader").store;
+    assert_eq!(store.max_offset("%DLQ%billing", 0), 1);
+    site.consume(OF_PAYMENTS).await;
+    site.expect(BILLING, "paid").await;
 }
 
 async fn a_confirmed_reset_survives_a_power_cut(cell: Cell) {
