@@ -1,23 +1,34 @@
 //! Keeps the locks of a classic master in `config/orderLocks.json`, so that they outlast a restart (docs/adr/0101-saved-locks.md).
 //!
+//! The file is a JSON list of locks, in which a later entry for a queue replaces an earlier one. A change adds its entries to the end of
+//! that list, in place, so that the file stays one that release 0.10.0 reads.
+//!
 //! Always true: a response about a lock follows the write of the file, unless the disk fails or stalls. Such a disk keeps no consumer
-//! from its queue, because consumers have to drain a full one.
+//! from its queue, because consumers have to drain a full one. Nothing is added after a write that failed, or to the file of an earlier
+//! process.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::Tasks;
-use disk::{Disk, read_whole, replace_file};
+use disk::{Disk, DiskError, OpenHow, read_whole, replace_file};
+use parking_lot::Mutex;
 use runtime::Runtime;
 
-use super::order_locks::OrderLocks;
-use crate::state::Table;
+use super::order_locks::{OrderLocks, SavedLock};
+use crate::state::encode;
 
 /// The file's name in `config/`.
 pub(crate) const LOCK_FILE: &str = "orderLocks.json";
 /// How long a response waits for the file. Source: RocketMQ `RebalanceImpl.lock`, which gives up after 1 s.
 const SAVED_WITHIN: Duration = Duration::from_millis(500);
+/// The text before the entries.
+const HEAD: &[u8] = br#"{"locks":["#;
+/// The text after the entries.
+const TAIL: &[u8] = br#"],"swept_ms":0}"#;
+/// The file is written anew, with only the live locks, when it has grown to twice its size and by this many bytes.
+const GROWTH_MIN: u64 = 64 << 10;
 
 /// The file of one master.
 #[derive(Debug)]
@@ -25,6 +36,15 @@ pub(crate) struct LockFile {
     locks: Arc<OrderLocks>,
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    /// Absent while the file takes no more entries.
+    list: Mutex<Option<List>>,
+}
+
+/// The list of entries in the file, which is not empty.
+#[derive(Debug, Clone, Copy)]
+struct List {
+    end: u64,
+    end_max: u64,
 }
 
 impl LockFile {
@@ -36,9 +56,9 @@ impl LockFile {
         runtime: Runtime,
         tasks: &Tasks,
     ) -> Arc<Self> {
-        let file = Arc::new(Self { locks, disk, path });
+        let file = Arc::new(Self { locks, disk, path, list: Mutex::default() });
         if let Err(error) = file.read() {
-            tracing::warn!(path = %file.path.display(), error, "ignoring the saved locks of orderly consumers");
+            tracing::warn!(%error, "ignoring the saved locks of orderly consumers");
         }
         tasks.until_stopped("saved locks", Arc::clone(&file).keep_writing(runtime));
         file
@@ -50,14 +70,66 @@ impl LockFile {
     }
 
     /// The `.bak` is not read: it has locks that were released since.
-    fn read(&self) -> Result<(), String> {
-        let text = read_whole(&*self.disk, &self.path).map_err(|error| error.to_string())?;
-        text.map_or(Ok(()), |text| self.locks.restore(&text).map_err(|error| error.to_string()))
+    fn read(&self) -> Result<(), DiskError> {
+        let Some(text) = read_whole(&*self.disk, &self.path)? else { return Ok(()) };
+        let mut rest = text.strip_prefix(HEAD).unwrap_or_default();
+        self.locks.load(std::iter::from_fn(|| take_entry(&mut rest)));
+        if rest != TAIL {
+            tracing::warn!(path = %self.path.display(), "ignoring the torn or corrupt end of the saved locks");
+        }
+        Ok(())
     }
 
     async fn keep_writing(self: Arc<Self>, runtime: Runtime) {
         let (file, clock) = (Arc::clone(&self), runtime.clone());
-        let save = move || replace_file(&*file.disk, &file.path, &file.locks.text_to_save(clock.unix_ms()));
+        let save = move || file.save(clock.unix_ms());
         self.locks.saver.run("the locks of orderly consumers", Duration::ZERO, &runtime, save).await;
     }
+
+    fn save(&self, now_ms: i64) -> Result<(), DiskError> {
+        let mut list = self.list.lock();
+        *list = match (list.take().filter(|list| list.end < list.end_max), self.locks.take_unsaved()) {
+            (Some(list), Some(changed)) => Some(self.extend(list, &changed)?),
+            _ => self.replace(&self.locks.take_all_to_save(now_ms))?,
+        };
+        Ok(())
+    }
+
+    fn extend(&self, list: List, changed: &[SavedLock]) -> Result<List, DiskError> {
+        if changed.is_empty() {
+            return Ok(list);
+        }
+        let text = text_of(b",", changed);
+        let file = self.disk.open(&self.path, OpenHow::Write);
+        let written = file.and_then(|file| file.write_at(list.end, &text).and_then(|()| file.sync_data()));
+        written.map_err(|error| DiskError::io("write", &self.path, error))?;
+        Ok(List { end: list.end + (text.len() - TAIL.len()) as u64, ..list })
+    }
+
+    fn replace(&self, all: &[SavedLock]) -> Result<Option<List>, DiskError> {
+        let text = text_of(HEAD, all);
+        replace_file(&*self.disk, &self.path, &text)?;
+        let end = (text.len() - TAIL.len()) as u64;
+        Ok((!all.is_empty()).then_some(List { end, end_max: end + end.max(GROWTH_MIN) }))
+    }
 }
+
+/// The text from `head` to the end of the file.
+fn text_of(head: &[u8], entries: &[SavedLock]) -> Vec<u8> {
+    let list = encode(&entries);
+    let without_brackets = &list[1..list.len() - 1];
+    [head, without_brackets, TAIL].concat()
+}
+
+/// Takes the next entry, unless the list ends or a power cut has torn it.
+fn take_entry(rest: &mut &[u8]) -> Option<SavedLock> {
+    let text = rest.strip_prefix(b",").unwrap_or(rest);
+    let mut entries = serde_json::Deserializer::from_slice(text).into_iter();
+    let entry = entries.next()?.ok()?;
+    *rest = &text[entries.byte_offset()..];
+    Some(entry)
+}
+
+#[cfg(test)]
+#[path = "lock_file_tests.rs"]
+mod tests;

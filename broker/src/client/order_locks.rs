@@ -5,7 +5,7 @@
 //! second client gets the queue while the first still consumes it. Here the locks are a replicated table, which a classic
 //! master keeps in a file.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +30,9 @@ const UNSAVED_MAX: Duration = Duration::from_secs(25);
 /// After a restart a lock still lives for longer than its client trusts it.
 const _: () = assert!(LOCK_LIVE.as_secs() - UNSAVED_MAX.as_secs() > 30);
 
+/// The most entries that wait for a master's file while its disk stalls. After that the file is written whole.
+const UNSAVED_ENTRIES_MAX: usize = 100_000;
+
 /// How often a full table is searched for expired locks at most. A sweep visits every lock while all other requests for locks
 /// wait, and the clients that find the table full repeat requests for many queues.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
@@ -44,6 +47,10 @@ pub struct LockQueue {
     /// Queue id.
     pub queue: i32,
 }
+
+/// An entry of a master's file, as in a snapshot: group, queue, client, and the time at which the client renewed the lock. The entry of
+/// a released lock has no client, and expired in 1970.
+pub(super) type SavedLock = (Box<str>, LockQueue, (Box<str>, i64));
 
 /// One change of the locks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +90,15 @@ impl Lock {
 /// Group → queue → lock.
 type Groups = BTreeMap<Box<str>, BTreeMap<LockQueue, Lock>>;
 
+/// The locked queues of one topic among those of a group.
+fn queues_of<'a>(
+    locks: &'a BTreeMap<LockQueue, Lock>,
+    topic: &'a str,
+) -> impl Iterator<Item = &'a LockQueue> {
+    let first = LockQueue { topic: topic.into(), broker: "".into(), queue: i32::MIN };
+    locks.range(first..).map(|(queue, _)| queue).take_while(move |queue| &*queue.topic == topic)
+}
+
 /// Each client with the number of its locks.
 #[derive(Debug, Default)]
 struct Clients(HashMap<Arc<str>, usize>);
@@ -109,11 +125,15 @@ impl Clients {
 #[derive(Debug, Default)]
 struct Locks {
     groups: Groups,
+    /// The groups that have locks in each topic.
+    groups_by_topic: HashMap<Box<str>, BTreeSet<Box<str>>>,
     clients: Clients,
     count: usize,
     swept_ms: i64,
-    /// Whether a change since the last version has to be saved.
+    /// Whether the change that is being applied has to be saved.
     needs_save: bool,
+    /// The entries that a master's file lacks. Absent if it has to be written whole, and in a Raft group.
+    unsaved: Option<Vec<SavedLock>>,
 }
 
 /// The locks of one broker.
@@ -131,20 +151,35 @@ impl OrderLocks {
         Self { locks: Mutex::default(), limit, saver: Saver::default() }
     }
 
-    /// The live locks for a master's file, in the form of a snapshot. Requests wait while they are copied, but not while they are encoded.
-    pub(super) fn text_to_save(&self, now_ms: i64) -> Vec<u8> {
-        let mut entries = Vec::new();
-        for (group, queues) in &mut self.locks.lock().groups {
-            for (queue, lock) in queues.iter_mut().filter(|(_, lock)| lock.is_live(now_ms)) {
-                lock.saved_ms = lock.renewed_ms;
-                entries.push((
-                    group.clone(),
-                    queue.clone(),
-                    (Box::<str>::from(&*lock.client), lock.renewed_ms),
-                ));
+    /// Adds the entries of a master's file, in their order.
+    pub(super) fn load(&self, entries: impl Iterator<Item = SavedLock>) {
+        let mut locks = self.locks.lock();
+        for (group, queue, (client, renewed_ms)) in entries {
+            if renewed_ms == 0 {
+                locks.remove(&group, &queue);
+            } else {
+                locks.insert(&group, queue, &client, renewed_ms);
             }
         }
-        encode(&Snapshot { locks: entries, swept_ms: 0 })
+    }
+
+    /// The entries that a master's file lacks, unless it has to be written whole.
+    pub(super) fn take_unsaved(&self) -> Option<Vec<SavedLock>> {
+        self.locks.lock().unsaved.as_mut().map(std::mem::take)
+    }
+
+    /// The live locks for a master's file. Requests wait while they are copied, but not while they are encoded.
+    pub(super) fn take_all_to_save(&self, now_ms: i64) -> Vec<SavedLock> {
+        let mut locks = self.locks.lock();
+        locks.unsaved = Some(Vec::new());
+        let mut entries = Vec::with_capacity(locks.count);
+        for (group, queues) in &mut locks.groups {
+            for (queue, lock) in queues.iter_mut().filter(|(_, lock)| lock.is_live(now_ms)) {
+                lock.saved_ms = lock.renewed_ms;
+                entries.push((group.clone(), queue.clone(), (Box::from(&*lock.client), lock.renewed_ms)));
+            }
+        }
+        entries
     }
 
     fn change(&self, change: impl FnOnce(&mut Locks)) {
@@ -191,74 +226,103 @@ impl OrderLocks {
 
 impl Locks {
     fn lock(&mut self, group: &str, queue: LockQueue, client: &str, now_ms: i64, limit: usize) {
-        if let Some(lock) = self.groups.get_mut(group).and_then(|locks| locks.get_mut(&queue)) {
-            if &*lock.client == client {
+        let is_new_entry = match self.groups.get_mut(group).and_then(|locks| locks.get_mut(&queue)) {
+            Some(lock) if &*lock.client == client => {
                 lock.renewed_ms = now_ms;
-                self.needs_save |= u128::from(lock.saved_ms.abs_diff(now_ms)) > UNSAVED_MAX.as_millis();
-            } else if !lock.is_live(now_ms) {
-                let before = std::mem::replace(lock, Lock::new(self.clients.take(client), now_ms));
-                self.clients.give_back(&before.client);
-                self.needs_save = true;
+                u128::from(lock.saved_ms.abs_diff(now_ms)) > UNSAVED_MAX.as_millis()
             }
-        } else if self.has_room(now_ms, limit) {
-            self.insert(group.into(), queue, client, now_ms);
-            self.needs_save = true;
+            Some(lock) => !lock.is_live(now_ms),
+            None => self.has_room(now_ms, limit),
+        };
+        if is_new_entry {
+            self.note_unsaved(group, &queue, client, now_ms);
+            self.insert(group, queue, client, now_ms);
         }
     }
 
-    fn insert(&mut self, group: Box<str>, queue: LockQueue, client: &str, renewed_ms: i64) {
-        let lock = Lock::new(self.clients.take(client), renewed_ms);
-        self.groups.entry(group).or_default().insert(queue, lock);
-        self.count += 1;
+    fn unlock(&mut self, group: &str, queue: &LockQueue, client: &str) {
+        let lock = self.groups.get(group).and_then(|locks| locks.get(queue));
+        if lock.is_some_and(|lock| &*lock.client == client) {
+            self.release(group, queue);
+        }
     }
 
-    fn unlock(&mut self, group: &str, queue: &LockQueue, client: &str) {
+    fn forget(&mut self, deleted: Deleted<'_>) {
+        match deleted {
+            Deleted::Group(group) => {
+                let queues =
+                    Vec::from_iter(self.groups.get(group).into_iter().flat_map(BTreeMap::keys).cloned());
+                queues.iter().for_each(|queue| self.release(group, queue));
+            }
+            Deleted::Topic(topic) => {
+                for group in self.groups_by_topic.remove(topic).unwrap_or_default() {
+                    let queues = Vec::from_iter(queues_of(&self.groups[&group], topic).cloned());
+                    queues.iter().for_each(|queue| self.release(&group, queue));
+                }
+            }
+            Deleted::Offsets(_) => {}
+        }
+    }
+
+    fn release(&mut self, group: &str, queue: &LockQueue) {
+        self.note_unsaved(group, queue, "", 0);
+        self.remove(group, queue);
+    }
+
+    fn note_unsaved(&mut self, group: &str, queue: &LockQueue, client: &str, renewed_ms: i64) {
+        self.needs_save = true;
+        self.unsaved.take_if(|unsaved| unsaved.len() >= UNSAVED_ENTRIES_MAX);
+        if let Some(unsaved) = &mut self.unsaved {
+            unsaved.push((group.into(), queue.clone(), (client.into(), renewed_ms)));
+        }
+    }
+
+    /// Adds the lock of a queue, or replaces it.
+    fn insert(&mut self, group: &str, queue: LockQueue, client: &str, renewed_ms: i64) {
+        if !self.groups_by_topic.get(&queue.topic).is_some_and(|groups| groups.contains(group)) {
+            self.groups_by_topic.entry(queue.topic.clone()).or_default().insert(group.into());
+        }
+        let lock = Lock::new(self.clients.take(client), renewed_ms);
+        match self.groups.entry(group.into()).or_default().insert(queue, lock) {
+            Some(before) => self.clients.give_back(&before.client),
+            None => self.count += 1,
+        }
+    }
+
+    fn remove(&mut self, group: &str, queue: &LockQueue) {
         let Some(locks) = self.groups.get_mut(group) else { return };
-        if locks.get(queue).is_some_and(|lock| &*lock.client == client) {
-            locks.remove(queue);
-            self.clients.give_back(client);
-            self.count -= 1;
-            self.needs_save = true;
+        let Some(lock) = locks.remove(queue) else { return };
+        self.clients.give_back(&lock.client);
+        self.count -= 1;
+        if queues_of(locks, &queue.topic).next().is_none()
+            && let Some(groups) = self.groups_by_topic.get_mut(&queue.topic)
+        {
+            groups.remove(group);
+            if groups.is_empty() {
+                self.groups_by_topic.remove(&queue.topic);
+            }
         }
         if locks.is_empty() {
             self.groups.remove(group);
         }
     }
 
-    fn forget(&mut self, deleted: Deleted<'_>) {
-        let before = self.count;
-        match deleted {
-            Deleted::Group(group) => {
-                let locks = self.groups.remove(group).unwrap_or_default();
-                self.count -= locks.len();
-                locks.values().for_each(|lock| self.clients.give_back(&lock.client));
-            }
-            Deleted::Topic(topic) => self.retain(|queue, _| &*queue.topic != topic),
-            Deleted::Offsets(_) => {}
+    /// Removes the expired locks. Their entries in a master's file have expired too.
+    fn sweep(&mut self, now_ms: i64) {
+        let mut expired = Vec::new();
+        for (group, locks) in &self.groups {
+            let of_group = locks.iter().filter(|(_, lock)| !lock.is_live(now_ms));
+            expired.extend(of_group.map(|(queue, _)| (group.clone(), queue.clone())));
         }
-        self.needs_save |= self.count < before;
-    }
-
-    fn retain(&mut self, stays: impl Fn(&LockQueue, &Lock) -> bool) {
-        let clients = &mut self.clients;
-        let mut is_kept = |queue: &LockQueue, lock: &mut Lock| {
-            let stays = stays(queue, lock);
-            if !stays {
-                clients.give_back(&lock.client);
-            }
-            stays
-        };
-        self.groups.values_mut().for_each(|locks| locks.retain(|queue, lock| is_kept(queue, lock)));
-        self.groups.retain(|_, locks| !locks.is_empty());
-        self.count = self.groups.values().map(BTreeMap::len).sum();
+        expired.iter().for_each(|(group, queue)| self.remove(group, queue));
+        self.swept_ms = now_ms;
     }
 
     /// Whether one more lock fits, after a sweep if one is due.
     fn has_room(&mut self, now_ms: i64, limit: usize) -> bool {
         let is_due = u128::from(self.swept_ms.abs_diff(now_ms)) >= SWEEP_EVERY.as_millis();
         if self.count >= limit && is_due {
-            self.swept_ms = now_ms;
-            self.retain(|_, lock| lock.is_live(now_ms));
+            self.sweep(now_ms);
         }
         self.count < limit
     }
@@ -310,7 +374,7 @@ impl Table for OrderLocks {
         let Snapshot { locks, swept_ms }: Snapshot<Box<str>, LockQueue> = decode(TABLE, snapshot)?;
         let mut restored = Locks { swept_ms, ..Locks::default() };
         for (group, queue, (client, renewed_ms)) in locks {
-            restored.insert(group, queue, &client, renewed_ms);
+            restored.insert(&group, queue, &client, renewed_ms);
         }
         *self.locks.lock() = restored;
         Ok(())
@@ -396,7 +460,8 @@ mod tests {
         assert!(lock(&copy, "G", 2, "b", 10_003 + LIVE_MS) && lock(&copy, "G", 3, "b", 10_004 + LIVE_MS));
         assert_eq!((copy.held_by("a"), copy.held_by("b")), (0, 3));
         (0..4).for_each(|id| unlock(&copy, id, "b"));
-        assert!(copy.locks.lock().clients.0.is_empty());
+        let emptied = copy.locks.lock();
+        assert!(emptied.clients.0.is_empty() && emptied.groups_by_topic.is_empty());
     }
 
     #[test]

@@ -434,13 +434,17 @@ async fn a_renewal_that_is_not_written_still_holds_for_as_long_as_its_client_tru
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_keeps_no_consumer_from_its_lock() {
+async fn a_full_disk_keeps_no_consumer_from_its_lock_and_saves_it_later() {
     let disk = Arc::new(MemDisk::new());
-    let world = World { disk: Arc::clone(&disk) as Arc<dyn Disk>, ..World::new() };
+    let mut world = World { disk: Arc::clone(&disk) as Arc<dyn Disk>, ..World::new() };
     let broker = world.start(&[]).await;
     disk.set_capacity(Some(0));
     assert!(lock(&world, "first", 0).await && !lock(&world, "second", 0).await);
     disk.set_capacity(None);
+    pass(6 * SECOND).await;
+    world.kill(broker).await;
+    let broker = world.start(&[]).await;
+    assert!(!lock(&world, "second", 0).await);
     stop(broker).await;
 }
 
