@@ -311,6 +311,16 @@ async fn a_disk_that_fills_raises_its_alerts_before_messages_are_refused_and_the
     .await;
     assert_fires(&empty, &page(&served).await, &["DiskFullSoon"]);
 
+    // A consumer group has read nothing for two days.
+    let create = RemotingCommand::request(RequestCode::GetSubscriptionGroupConfig).with_ext("group", "G");
+    assert_eq!((client.call(create).await.code, client.commit("G", "Filling", 0, 0).await), (0, 0));
+    clock.forward_ms.fetch_add(49 * 3_600_000, Ordering::SeqCst);
+    until_asked("its messages are at risk", async || {
+        sum(&page(&served).await, "rocketmq_storage_unread_at_risk", &[]) == 1.0
+    })
+    .await;
+    assert_fires(&empty, &page(&served).await, &["UnreadMessagesAtRisk"]);
+
     // From here on the oldest messages are deleted before their time.
     let allow =
         RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body("cleanFileForciblyEnable=true");
