@@ -67,6 +67,10 @@ impl UnreadMessages for Floor {
         if self.is_loaded.load(Ordering::Acquire) { self.unread.first_position(log) } else { 0 }
     }
 
+    fn first_local_only(&self, log: &dyn LocalQueues) -> u64 {
+        if self.is_loaded.load(Ordering::Acquire) { self.unread.first_local_only(log) } else { 0 }
+    }
+
     fn will_delete(&self, log: &dyn LocalQueues, before: u64) {
         self.unread.will_delete(log, before);
     }

@@ -89,6 +89,11 @@ impl Unread {
         first
     }
 
+    /// The position of the first parked transaction, whose half message no bucket has; `u64::MAX` without any.
+    pub(super) fn first_local_only(&self, log: &dyn LocalQueues) -> u64 {
+        self.transactions.first_parked_position(log).unwrap_or(u64::MAX)
+    }
+
     /// Records and logs the readers that lose messages with the log before this position. A slave's deletion costs them none.
     pub(super) fn will_delete(&self, log: &dyn LocalQueues, before: u64) {
         if self.config.get().is_slave() {

@@ -4,10 +4,13 @@
 
 use crate::light::LightEnds;
 
-/// The messages that a consumer group has yet to read, and the open dead letters. Both calls may read the disk.
+/// The messages that a consumer group has yet to read, and the open dead letters. Each call may read the disk.
 pub trait UnreadMessages: Send + Sync + 'static {
     /// A position in the first segment with such a message; `u64::MAX` without any, and 0 while that is not known.
     fn first_position(&self, log: &dyn LocalQueues) -> u64;
+
+    /// The position of the first such message that tiered storage does not take; `u64::MAX` without any, and 0 while that is not known.
+    fn first_local_only(&self, log: &dyn LocalQueues) -> u64;
 
     /// Reports that the log before this position is about to be deleted for a crowded disk, with its unread messages.
     fn will_delete(&self, log: &dyn LocalQueues, before: u64);

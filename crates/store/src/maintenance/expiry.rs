@@ -12,7 +12,7 @@ pub struct Expiry {
     pub is_due: bool,
     /// The first segment with an unread message; `u64::MAX` without any, or with a fixed `fileReservedTime`.
     pub unread_from: u64,
-    /// Tiered storage has the segments before this position; 0 without it.
+    /// Tiered storage has all that is still needed of the segments before this position; 0 without it.
     pub uploaded_before: u64,
     /// The segments before this position have to go for a disk to take its next one; 0 if none have to.
     pub crowded_before: u64,

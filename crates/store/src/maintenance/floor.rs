@@ -57,15 +57,25 @@ impl StoreState {
         }
     }
 
-    /// Tiered storage has the segments before this position; 0 without it.
+    /// Tiered storage has all that is still needed of the segments before this position; 0 without it. It may read the disk.
     pub(crate) fn uploaded_before(&self) -> u64 {
+        if let Some(unread) = self.hooks.unread.as_ref().filter(|_| self.is_tiered()) {
+            self.local_only_from.store(unread.first_local_only(self), Relaxed);
+        }
+        self.last_uploaded_before()
+    }
+
+    /// Like [`Self::uploaded_before`], but it goes by the last search for messages that only this disk has.
+    fn last_uploaded_before(&self) -> u64 {
         let keep_from = self.hooks.remote.as_ref().map(|remote| remote.keep_from());
-        keep_from.filter(|from| *from != u64::MAX).unwrap_or(0)
+        let end = keep_from.filter(|from| *from != u64::MAX).unwrap_or(0);
+        self.segments.segment_start(end.min(self.local_only_from.load(Relaxed)))
     }
 
     /// The bytes of the segments that stay only while the disk is not crowded.
     pub(crate) fn dispensable_bytes(&self) -> u64 {
-        self.spared_before.load(Relaxed).max(self.uploaded_before()).saturating_sub(self.segments.start())
+        let end = self.spared_before.load(Relaxed).max(self.last_uploaded_before());
+        end.saturating_sub(self.segments.start())
     }
 
     /// Decides what retention deletes below the floor, and fills in `view.unread_from` for that. The floor is read after
@@ -88,7 +98,9 @@ impl StoreState {
         let wanted = decide(config, *view).delete_before;
         let floor = wanted.map_or(u64::MAX, |_| self.waiting_from());
         self.held_back_before.store(wanted.filter(|before| floor < *before).unwrap_or(0), Relaxed);
-        decide(config, RetentionView { keep_from: view.keep_from.min(floor), ..*view })
+        // A transaction may have been parked just before the floor was read.
+        let uploaded_before = view.uploaded_before.min(self.uploaded_before());
+        decide(config, RetentionView { keep_from: view.keep_from.min(floor), uploaded_before, ..*view })
     }
 
     /// Whether a queue has messages from this offset on that have left this disk, and are in tiered storage.

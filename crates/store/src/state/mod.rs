@@ -80,6 +80,8 @@ pub(crate) struct StoreState {
     pub(crate) retention_reach: AtomicU64,
     /// The end of the expired segments while they may stay for unread messages; 0 while none may.
     pub(crate) spared_before: AtomicU64,
+    /// The first unread message that tiered storage does not take, as of the last search.
+    pub(crate) local_only_from: AtomicU64,
     /// Whether unread messages expire soon, on a disk that will soon need their space.
     pub(crate) is_unread_at_risk: AtomicBool,
     /// Retention does not wait for its next periodic check when the visible log reaches this position.
@@ -156,6 +158,7 @@ impl StoreState {
             held_back_before: AtomicU64::new(0),
             retention_reach: AtomicU64::new(0),
             spared_before: AtomicU64::new(0),
+            local_only_from: AtomicU64::new(u64::MAX),
             is_unread_at_risk: AtomicBool::new(false),
             check_at: AtomicU64::new(u64::MAX),
             maintenance_wake: Wake::default(),

@@ -43,6 +43,9 @@ pub(in crate::raft) struct Report {
     pub(super) expired_before: u64,
     /// Everything before this has to go for its disk to have room again.
     pub(super) needed_before: u64,
+    /// Tiered storage has all that is still needed before this; 0 without it. Only a leader's own report counts.
+    #[serde(skip)]
+    pub(super) uploaded_before: u64,
     /// From here on the log has messages that wait, or is not uploaded.
     pub(super) keep_from: u64,
     /// If it leads: the follower that may evict its segments, and the position before which it may.
@@ -66,8 +69,6 @@ pub(in crate::raft) struct Reports {
     pub(super) deletes_early: bool,
     /// Expired segments stay from here on, because they have unread messages. The leader fills this in.
     pub(super) unconsumed_from: u64,
-    /// Tiered storage has the segments before this position, as far as this replica knows; 0 without it.
-    pub(super) uploaded_before: u64,
 }
 
 impl Reports {
@@ -128,7 +129,7 @@ impl Reports {
             expired_before,
             is_due: asked || self.all().any(|report| report.is_due),
             unread_from: self.unconsumed_from,
-            uploaded_before: self.uploaded_before,
+            uploaded_before: self.own.uploaded_before,
             crowded_before: needs.map(|before| before.unwrap_or(expired_before)).max().unwrap_or(0),
         }
     }
@@ -262,6 +263,7 @@ mod tests {
         eviction: None,
         expired_before: 0,
         needed_before: 0,
+        uploaded_before: 0,
         keep_from: u64::MAX,
     };
 
@@ -280,7 +282,6 @@ mod tests {
             is_elected: true,
             deletes_early: true,
             unconsumed_from: u64::MAX,
-            uploaded_before: 0,
         }
     }
 
@@ -420,11 +421,12 @@ mod tests {
 
     #[test]
     fn one_crowded_disk_deletes_unexpired_segments_only_if_they_are_uploaded() {
-        let reports = |need| of_three(&[HEALTHY, HEALTHY, crowded(need)]);
-        assert_eq!(reports(Some(300)).trim_position(false), 0);
-        assert_eq!(Reports { uploaded_before: 200, ..reports(Some(300)) }.trim_position(false), 200);
-        assert_eq!(Reports { uploaded_before: 900, ..reports(Some(300)) }.trim_position(false), 300);
-        assert_eq!(Reports { uploaded_before: 900, ..reports(None) }.trim_position(false), 0);
+        for (uploaded_before, need, position) in
+            [(0, Some(300), 0), (200, Some(300), 200), (900, Some(300), 300), (900, None, 0)]
+        {
+            let reports = of_three(&[Report { uploaded_before, ..HEALTHY }, HEALTHY, crowded(need)]);
+            assert_eq!(reports.trim_position(false), position, "{uploaded_before}, {need:?}");
+        }
     }
 
     #[test]

@@ -40,10 +40,13 @@ async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, 
         // A replica that is behind may have missed a longer `fileReservedTime`. Full disks can keep all replicas from catching up.
         let expired_before =
             if is_current || pressure.usage.is_short() { store.expired_before(limit) } else { 0 };
+        // A transaction may be parked or resumed while the floor is read.
+        let uploaded_before = store.uploaded_before();
         let keep_from = store.applied().min(store.waiting_from()).min(store.not_uploaded_from());
-        Ok::<_, OperationError>((pressure, expired_before, keep_from))
+        let uploaded_before = uploaded_before.min(store.uploaded_before());
+        Ok::<_, OperationError>((pressure, expired_before, uploaded_before, keep_from))
     };
-    let (pressure, expired_before, keep_from) = replica.runtime.blocking(measure).await?;
+    let (pressure, expired_before, uploaded_before, keep_from) = replica.runtime.blocking(measure).await?;
     let is_on_time = *replica.clock.is_compared.borrow() && replica.clock.ahead_ms() == 0;
     let status = replica.log.status().borrow().clone();
     let report = Report {
@@ -61,6 +64,7 @@ async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, 
         keeps_unread: replica.config.get().keeps_unread(),
         expired_before,
         needed_before: pressure.needed_before,
+        uploaded_before,
         keep_from: replica.segments.segment_start(keep_from),
         eviction: *replica.retention.group_room.eviction.lock(),
     };
@@ -94,7 +98,6 @@ pub(in crate::raft) async fn collect(
         is_elected: replica.elected_term() == Some(own.term),
         deletes_early: replica.owner.uses_group_settings() && replica.config.get().store.clean_forcibly,
         unconsumed_from: u64::MAX,
-        uploaded_before: replica.store.uploaded_before(),
         own,
         of_voters,
         of_learners,
