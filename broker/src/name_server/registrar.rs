@@ -37,7 +37,7 @@ const PERIOD_MIN: Duration = Duration::from_secs(10);
 const PERIOD_MAX: Duration = Duration::from_secs(60);
 /// How often the addresses of the name servers are compared with the last lookup.
 const DNS_CHECK_PERIOD: Duration = Duration::from_secs(1);
-/// How long unregistering may take.
+/// How long unregistering may take, and a last registration before it.
 const UNREGISTERED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Why the registration at a name server failed.
@@ -141,7 +141,7 @@ impl Registrar {
                 self.parts.barrier.set_servers(&wanted);
             }
             let left: Vec<_> = running.extract_if(.., |server, _| !wanted.contains(server)).collect();
-            join_all(left.iter().map(|(_, tasks)| tasks.stop(UNREGISTERED_WITHIN * 2))).await;
+            join_all(left.iter().map(|(_, tasks)| tasks.stop(UNREGISTERED_WITHIN * 3))).await;
             if is_stopping {
                 return;
             }
@@ -180,6 +180,7 @@ impl Registrar {
         let mut wishes = self.parts.barrier.wishes();
         let (mut silent_since, mut known) = (None, None);
         let mut is_listed = false;
+        let mut is_known_as_unused = self.parts.barrier.awaits_first_message();
         let mut address = self.parts.config.get().advertised(&self.parts.identity);
         loop {
             drop(wishes.borrow_and_update());
@@ -190,6 +191,7 @@ impl Registrar {
                 self.unregister(server, &address).await;
                 (address, known) = (current, None);
             }
+            let is_unused = self.parts.barrier.awaits_first_message();
             let registered = tokio::select! {
                 biased;
                 () = shutdown.requested() => break,
@@ -197,6 +199,7 @@ impl Registrar {
             };
             known = registered.as_ref().ok().copied().flatten();
             let is_answering = registered.is_ok();
+            is_known_as_unused &= is_unused || !is_answering;
             self.log_reachability(server, registered.map(drop), &mut silent_since);
             self.parts.barrier.end(server, begun, is_answering);
             let wait = match known {
@@ -212,6 +215,10 @@ impl Registrar {
                 _ = wishes.changed(), if is_answering => tokio::time::sleep(DEBOUNCE).await,
                 () = tokio::time::sleep(wait) => {}
             }
+        }
+        if is_known_as_unused && !self.parts.barrier.awaits_first_message() {
+            // The stop has overtaken the report of the first message. Without that, another store could hide the message.
+            _ = tokio::time::timeout(UNREGISTERED_WITHIN, self.register(server, &address, known)).await;
         }
         self.parts.stats.history.failing_name_servers.lock().remove(server);
         self.parts.claim.iter().for_each(|claim| claim.note(server, None));

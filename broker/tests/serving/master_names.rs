@@ -301,6 +301,21 @@ async fn a_superseded_store_waits_until_the_messages_of_its_successor_are_given_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_master_that_stops_right_after_its_first_message_still_reports_it() {
+    let (site, master, real) = Site::serving().await;
+    stop(master).await;
+    let master = site.start(1, &MemDisk::new(), &[]).await;
+    // The master's next attempt is due 2 s after this one has failed.
+    site.memory.refuse(host(1), host(NAMES));
+    sleep(Duration::from_millis(100)).await;
+    send(&site.client(1), 1, "new").await;
+    site.memory.mend(host(1), host(NAMES));
+    stop(master).await;
+    let _master = site.start(1, &real, &[]).await;
+    site.keeps(None, 10).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_backup_does_not_wait_for_the_successor_of_its_original() {
     let (site, master, disk) = Site::serving().await;
     stop(master).await;
