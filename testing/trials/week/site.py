@@ -52,7 +52,7 @@ class Site:
         # Those of the installed Raft groups.
         self.ports = (10911, 10921, 10931) if has_balancer else (10911,)
         # What this site has in place of the manual's examples.
-        self.values = {"Topic:orders,Group:billing": "'Topic:orders*,Group:billing*'"}
+        self.values = {'"Topic:orders"': '"Topic:orders*"', '"Group:billing"': '"Group:billing*"'}
         mount_memory(Path("/run/netns"), 1)
         mount_memory(home / "machines", 4096)
         # Each sshd has a mount namespace of its own, which must also get the disks that are mounted later.
