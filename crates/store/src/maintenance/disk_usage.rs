@@ -100,6 +100,8 @@ pub struct DiskUsage {
     pub crowding_bytes: u64,
     /// The bytes that can be written before the disk is crowded.
     pub uncrowded_bytes: u64,
+    /// The bytes that retention can be counted on to delete as soon as the disk is crowded.
+    pub(super) dispensable_bytes: u64,
     /// The disk is nearly crowded with fewer of those bytes than this.
     pub(super) near_bytes: u64,
     /// The bytes that can be written before the disk is short of space.
@@ -140,8 +142,9 @@ impl DiskUsage {
             && (is_in_first || room(0) >= Admission::Delivery.room_left(segment_bytes));
 
         // A disk that has become too full for deliveries does not count on retention any more.
+        let dispensable_bytes = if takes_deliveries { dispensable } else { 0 };
         let lasting_percent = |space: Space| {
-            let freed = if takes_deliveries { dispensable.min(space.used) } else { 0 };
+            let freed = dispensable_bytes.min(space.used);
             Space { used: space.used - freed, available: space.available + freed, ..space }.used_ratio()
                 * 100.0
         };
@@ -159,6 +162,7 @@ impl DiskUsage {
             excess_bytes: fuller.above(limit_percent),
             crowding_bytes,
             uncrowded_bytes: if crowding_bytes == 0 { log.available - wanted_free } else { 0 },
+            dispensable_bytes,
             near_bytes: (log.used + log.available) / NEAR_PART + segment_bytes,
             spare_bytes: ((log.used + log.available) / 100 * u64::from(short_percent))
                 .saturating_sub(log.used),

@@ -22,7 +22,8 @@ pub struct DiskPressure {
     pub crowded_before: u64,
     /// One periodic check deletes expired segments up to this position at most.
     pub pass_end: u64,
-    /// The position up to which the log can grow.
+    /// The position up to which the log can grow. It counts the segments that will go on the way, because a leader
+    /// refuses sends by a report that is up to a second old.
     pub room_until: u64,
 }
 
@@ -39,6 +40,7 @@ impl Maintenance {
         let pass_end = start.saturating_add(size.saturating_mul(config.segments_per_pass as u64));
         let needed_before = start + usage.excess_bytes.next_multiple_of(size);
         let crowded_before = self.crowded_before(&usage)?;
+        let room = usage.log_room.saturating_add(usage.dispensable_bytes);
         Ok(DiskPressure {
             is_hour: config.delete_when.contains(&state.hooks.runtime.clock().hour()),
             usage,
@@ -46,7 +48,7 @@ impl Maintenance {
             crowded_before,
             // Another store on a full disk would delete unexpired segments before the next check.
             pass_end: if is_forced { u64::MAX } else { pass_end.max(crowded_before) },
-            room_until: state.segments.segment_start(state.written().saturating_add(usage.log_room)),
+            room_until: state.segments.segment_start(state.written().saturating_add(room)),
         })
     }
 }
