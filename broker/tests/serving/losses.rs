@@ -7,6 +7,7 @@ use std::time::Duration;
 use disk::Disk;
 use protocol::body::MessageModel;
 use protocol::header::ResetOffsetRequestHeader;
+use protocol::topic::PROBE_GROUP;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 use tempfile::TempDir;
 
@@ -123,6 +124,16 @@ async fn after_a_loss_each_consumer_without_a_stored_offset_is_moved() {
     let again = trio.client(next);
     again.heartbeat(&heartbeat).await;
     assert_eq!(again.pull("G", "TopicA", 0, 13).await.code, 19, "nor does the next leader");
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_loss_the_probe_reads_at_the_offset_of_its_send() {
+    let trio = after_loss().await;
+    let client = trio.client(trio.leader().await);
+    send(&client, 10, "new").await;
+    assert_eq!(client.pull("G", "TopicA", 0, 12).await.code, 21);
+    assert_eq!(client.pull(PROBE_GROUP, "TopicA", 0, 12).await.code, 0);
     trio.stop().await;
 }
 

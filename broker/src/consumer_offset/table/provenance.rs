@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::MutexGuard;
 use progress::{LossChange, Membership, NamedOffset, Provenance, Seen};
-use protocol::topic::DEAD_LETTERS_GROUP;
+use protocol::topic::{DEAD_LETTERS_GROUP, PROBE_GROUP};
 use store::{MessageStore, StoreError};
 
 use super::losses::{end_at_loss, loss_change};
@@ -198,8 +198,8 @@ impl OffsetTable {
         is_commit: bool,
     ) -> Result<Provenance, StoreError> {
         let Consumer { group, topic, queue, .. } = consumer;
-        // Tools ask for their offsets each time, so they have none of a lost log.
-        let is_tool = [TOOLS_GROUP, DEAD_LETTERS_GROUP].contains(&group);
+        // Tools ask for their offsets each time, and the probe gets each from a send, so they have none of a lost log.
+        let is_tool = [TOOLS_GROUP, DEAD_LETTERS_GROUP, PROBE_GROUP].contains(&group);
         let Some(restored_at) = self.restored_at(store).filter(|_| !is_tool) else {
             return Ok(Provenance::Trusted);
         };
