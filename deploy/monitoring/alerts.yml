@@ -255,13 +255,16 @@ groups:
     interval: 15s
     rules:
       - record: trireme:doctor_finding:unreported
-        # Each finding once, of all consoles whose checks are current, unless an alert above reports its cause.
+        # Each finding once, of all consoles whose checks are current, unless an alert above reports its cause. Only a critical
+        # alert stands in for an error, so that every error pages.
         expr: |
           max by (namespace, cluster, severity, rule, consumer_group, topic, broker) (
             trireme_doctor_finding{severity!="note", rule!="dead-letters"}
               unless on (instance) time() - trireme_doctor_last_check_timestamp_seconds > 300)
-          unless on (namespace, rule, consumer_group) ALERTS{alertname="ConsumersGone"}
-          unless on (namespace, rule, broker) label_replace(ALERTS{alertname!~"Doctor.*", rule!=""}, "broker", "$1", "node_id", "(.*)")
+          unless on (namespace, severity, rule, consumer_group) ALERTS{alertname="ConsumersGone"}
+          unless on (namespace, severity, rule, broker) label_replace(
+            label_replace(ALERTS{alertname!~"Doctor.*", rule!=""}, "broker", "$1", "node_id", "(.*)"),
+            "severity", "error", "severity", "critical")
 
       - alert: DoctorError
         expr: trireme:doctor_finding:unreported{severity="error"} > 0

@@ -94,3 +94,20 @@ tests:
           - {labels: '{alertname="DeadLetters"}', value: 1}
           - {labels: '{alertname="MessagesDeletedEarly"}', value: 1}
           - {labels: '{alertname="RaftReplicaDiverged"}', value: 1}
+
+  - name: an error of the doctor pages although a warning reports its cause, and not beside a page for that cause
+    interval: 1m
+    input_series:
+      - {series: 'rocketmq_consumer_lag_messages{node_id="a",consumer_group="g",topic="t",is_system="false"}', values: 1+9x30}
+      - {series: 'trireme_doctor_finding{instance="mq0",severity="error",rule="no-consumers",consumer_group="g",topic="t"}', values: 1x30}
+      - {series: 'up{job="trireme-namesrv",instance="mq0"}', values: 0x30}
+      - {series: 'trireme_doctor_finding{instance="mq0",severity="error",rule="name-server-down"}', values: 1x30}
+      - {series: 'rocketmq_raft_has_leader{instance="mq0",node_id="b"}', values: 0x30}
+      - {series: 'trireme_doctor_finding{instance="mq0",severity="error",rule="no-quorum",broker="b"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, rule) (ALERTS{alertstate="firing", severity="critical"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="DoctorError",rule="no-consumers"}', value: 1}
+          - {labels: '{alertname="DoctorError",rule="name-server-down"}', value: 1}
+          - {labels: '{alertname="RaftWithoutLeader",rule="no-quorum"}', value: 1}
