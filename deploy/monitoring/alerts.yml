@@ -13,9 +13,12 @@ groups:
 
       - record: trireme:unavailability:ratio_2m
         # The median of the running consoles. One that is cut off, or has just restarted, neither adds nor hides an outage.
+        # A power cut takes the consoles along, so a name that was probed counts as unavailable while no broker can be scraped.
         expr: |
           quantile by (namespace, cluster, node_id)
             (0.5, rate(trireme_probe_failures_total[2m]) and trireme_probe_attempts_total > 0)
+          or group by (namespace, cluster, node_id) (last_over_time(trireme_probe_attempts_total[1d]))
+            and on (namespace) max by (namespace) (up{job="trireme-broker"}) == 0
 
       - record: trireme:unavailability:seconds_1h
         expr: sum_over_time(trireme:unavailability:ratio_2m[1h:15s]) * 15

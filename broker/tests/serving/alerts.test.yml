@@ -31,6 +31,16 @@ tests:
         exp_samples: [{labels: '{alertname="AvailabilityAtRisk"}', value: 1}]
       - {expr: *firing, eval_time: 25m, exp_samples: []}
 
+  - name: ten minutes without any console or broker are recorded, and none while one broker is left
+    interval: 1m
+    input_series:
+      - {series: 'trireme_probe_attempts_total{instance="mq0",node_id="a"}', values: 60+60x4 stale}
+      - {series: 'trireme_probe_failures_total{instance="mq0",node_id="a"}', values: 0x4 stale}
+      - {series: 'up{job="trireme-broker",instance="mq0"}', values: 1x4 0x20}
+      - {series: 'up{job="trireme-broker",instance="mq1"}', values: 1x4 0x9 1x10}
+    promql_expr_test:
+      - {expr: 'round(trireme:unavailability:seconds_1h)', eval_time: 25m, exp_samples: [{labels: '{node_id="a"}', value: 600}]}
+
   - name: failovers fire once for the group, and planned hand-overs not at all
     interval: 1m
     input_series:
