@@ -4,6 +4,7 @@ use diagnostics::{Consumed, Disk, Unread};
 use protocol::topic::{DEAD_LETTERS_GROUP, DLQ_PREFIX, TRANSACTION_CHECK_MAX_TIME};
 
 use super::Exam;
+use super::lite::bound_groups;
 use super::machines::subject;
 use super::messages::advise_deciding;
 use crate::doctor::finding::Severity::{Error, Note, Warning};
@@ -45,11 +46,21 @@ fn messages_of(unread: &Unread) -> &'static str {
     }
 }
 
+fn is_of_lite_topics(broker: &Broker, unread: &Unread) -> bool {
+    let binding = (unread.group.as_str(), unread.topic.as_str());
+    broker.tables.iter().flat_map(bound_groups).any(|known| known == binding)
+}
+
 fn advise_reading(finding: &mut Finding, broker: &Broker, unread: &Unread) {
     if let Some(group) = dead_letters_of(unread) {
         finding.advice("resend or dismiss the open dead letters:").mqadmin("deadLetters", &[("-g", &group)]);
     } else if unread.topic == TRANSACTION_CHECK_MAX_TIME {
         advise_deciding(finding, broker);
+    } else if is_of_lite_topics(broker, unread) {
+        let (cluster, parent) = (quoted(&broker.cluster), quoted(&unread.topic));
+        finding
+            .advice("a lite topic is unread even if the group has never subscribed to it. Start its consumers, or add disk space. If some lite topics are never read, let them expire, also with unread messages; this example keeps them for 30 days:")
+            .last_resort(&format!("mqadmin updateTopic -c {cluster} -t {parent} -a +lite.topic.expiration=43200"));
     } else {
         let (address, group) = (quoted(broker.address()), quoted(&unread.group));
         finding

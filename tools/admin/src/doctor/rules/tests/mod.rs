@@ -7,7 +7,7 @@ mod tiered_storage;
 
 use diagnostics::{
     Departed, Diagnostics, Messages, QueueLag, Refusal, RefusalKind, Throughput, Tiered, TopicUse,
-    UnreachableLeader,
+    UnreachableLeader, Unread,
 };
 use protocol::body::{RaftPeerStatus, RaftStatusBody, SubscriptionGroupConfig, TopicConfig};
 use raft_rules::{Activity, GroupView, Peer, Place, ReplicaFacts};
@@ -119,6 +119,19 @@ fn a_consumer_that_the_budget_slows_is_a_note_until_the_budget_is_off() {
         });
         assert_eq!(Vec::from_iter(found.into_iter().filter(|(_, rule)| *rule == "backlog-slowed")), expected);
     }
+}
+
+#[test]
+fn a_lite_group_that_holds_the_log_is_advised_to_let_lite_topics_expire() {
+    let found = findings(|broker| {
+        let mut group = SubscriptionGroupConfig::new("devices");
+        group.attributes.insert(protocol::light::BIND_TOPIC.to_owned(), "mail".to_owned());
+        broker.tables.as_mut().unwrap().groups.subscription_group_table.insert("devices".to_owned(), group);
+        let unread = Unread { group: "devices".to_owned(), topic: "mail".to_owned(), ..Unread::default() };
+        diagnostics(broker).disk.held_by.push(unread);
+    });
+    let commands = &found.iter().find(|finding| finding.rule == "log-held").unwrap().commands;
+    assert!(matches!(&commands[..], [command] if command.contains("lite.topic.expiration")), "{commands:?}");
 }
 
 #[test]
