@@ -83,9 +83,9 @@ pub enum NameTaken {
     )]
     Awaited { address: String, wait: Duration },
     #[error(
-        "another store has had this name since, at {address}, and has messages that this store lacks. To get them, start the broker \
-         on that store, which may lie below a mount point, and consume or export them. Afterwards, or to give them up, run mqadmin \
-         forgetBroker while only this store runs"
+        "a later store, at {address}, has messages that this one lacks. Fetch them if you need them, and then run mqadmin \
+         forgetBroker while only this store runs. To fetch them, start the broker on that store, which may lie below a mount point, \
+         and consume or export them"
     )]
     Superseded { address: String },
     #[error(
@@ -235,5 +235,18 @@ impl From<&Refusal> for ResponseCode {
             | Refusal::ConfigWrong(_)
             | Refusal::NotKept(_) => Self::SystemError,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The doctor shows the first 255 characters of a refusal.
+    #[test]
+    fn a_superseded_store_hears_of_the_command_before_the_text_is_cut() {
+        let address = "mq-trireme-broker-0-0.mq-trireme-broker:10911";
+        let text = format!("{address} has no route: {}", NameTaken::Superseded { address: address.into() });
+        assert!(text[..255].contains("mqadmin forgetBroker"), "{text}");
     }
 }

@@ -396,5 +396,8 @@ fn registration(exam: &mut Exam<'_>, series: &Series<'_>) {
     let severity = Error.once(series.is_repeated(exam));
     exam.add(severity, "registration-conflict", subject, series.facts("registration", "conflicted"))
         .evidence(reason)
-        .advice("routes lack a broker's messages. Give each master its own brokerName, and each slave brokerRole=SLAVE and its own brokerId.");
+        .advice(
+            "routes lack a broker's messages. Give each master its own brokerName, and each slave brokerRole=SLAVE and its own \
+             brokerId. A master that has returned to an earlier store needs mqadmin forgetBroker instead.",
+        );
 }
