@@ -11,6 +11,8 @@ const ROUND_TIME: Duration = Duration::from_secs(1);
 const ROUND_BYTES_MIN: u64 = 4 << 20;
 /// The least bytes of a round in an overload, which has shown what the disk takes.
 const OVERLOADED_ROUND_BYTES_MIN: u64 = 1 << 20;
+/// A round of up to so many bytes shows the latency of a sync.
+const SMALL_ROUND_BYTES: u64 = 2 * OVERLOADED_ROUND_BYTES_MIN;
 /// How long a full round should take in an overload. Two rounds and the wait before them leave a second for disks that vary.
 const OVERLOADED_ROUND_TIME: Duration = Duration::from_millis(800);
 /// An overload lasts this long after a send was refused.
@@ -34,6 +36,8 @@ pub(super) struct Window {
     /// The last rounds. Each began after the end of the one before.
     samples: [Sample; 4],
     sampled: Option<Instant>,
+    /// How long a round takes however small it is.
+    latency: Duration,
     /// How many sends wait for room.
     waiting: usize,
     /// When a send was last refused.
@@ -88,6 +92,8 @@ impl Window {
         } else {
             (ROUND_TIME, ROUND_BYTES_MIN)
         };
+        // No round is quicker than the latency. With a shorter goal, each round would get fewer bytes than the last.
+        let round_time = round_time.max(self.latency * 3 / 2);
         let round_bytes = ((bytes_per_second * round_time.as_secs_f64()) as u64).max(bytes_min);
         // In an overload half a round keeps the disk busy, because new sends follow it at once.
         let (kept_bytes, commit_time) =
@@ -123,8 +129,11 @@ impl Window {
         self.confirmed = unreplicated.map_or(self.flushed, |position| position.min(self.flushed));
         let Some(round) = self.round.take_if(|round| round.end <= self.confirmed) else { return };
         let took = now.saturating_duration_since(round.began);
+        let bytes = self.confirmed.saturating_sub(round.confirmed);
+        // The round before has to be as slow, so that one stall does not count.
+        self.latency = took.min(if bytes <= SMALL_ROUND_BYTES { self.samples[0].took } else { self.latency });
         self.samples.rotate_right(1);
-        self.samples[0] = Sample { took, bytes: self.confirmed.saturating_sub(round.confirmed) };
+        self.samples[0] = Sample { took, bytes };
         self.sampled = Some(now);
         if self.written > self.confirmed {
             self.round = Some(Round { began: now, confirmed: self.confirmed, end: self.written });

@@ -145,3 +145,14 @@ fn slow_syncs_alone_do_not_limit_the_rate() {
         assert_eq!((outcome.refused, outcome.late), (0, 0), "{latency_ms} ms");
     }
 }
+
+#[test]
+fn an_overload_beside_slow_syncs_ends_after_its_burst() {
+    for latency_ms in [900, 1_100] {
+        let usual = steady(3 * MB, 100_000);
+        let offered = |ms: u64| usual(ms) + if ms >= 2_000 { 200 } else { 0 };
+        let outcome = run(Disk::new(latency_ms, 1_000), None, 100_000, offered);
+        let acknowledged = outcome.acknowledged.iter().filter(|sent| **sent >= 12_000).count() as u64;
+        assert_eq!(acknowledged, usual(15_000) - usual(11_999), "{latency_ms} ms");
+    }
+}
