@@ -31,6 +31,9 @@ pub(crate) const UNWRITTEN_MAX: usize = 65_536;
 /// client that gives up, after 3 s, stores a second copy.
 const OTHERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// A slave that has acknowledged nothing for this long hangs. It limits no send then, so that it soon is too far behind to be awaited.
+const SLAVE_HANGS_AFTER: Duration = Duration::from_secs(2);
+
 /// Whether puts wait for a slave (SYNC_MASTER).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replication {
@@ -112,6 +115,16 @@ struct Waits {
     mode: Replication,
     replicated: u64,
     held: VecDeque<Held>,
+    /// Since when the slave owes an acknowledgement.
+    silent_since: Option<Instant>,
+}
+
+impl Waits {
+    /// The position of the oldest put that waits for a slave which does not hang.
+    fn unreplicated(&self, now: Instant) -> Option<u64> {
+        let hangs = self.silent_since.is_some_and(|since| now >= since + SLAVE_HANGS_AFTER);
+        self.held.front().filter(|_| !hangs)?.completion.result.physical_offsets.first().copied()
+    }
 }
 
 impl std::fmt::Debug for GroupCommit {
@@ -122,7 +135,7 @@ impl std::fmt::Debug for GroupCommit {
 
 impl GroupCommit {
     pub(crate) fn new(end: LogEnd) -> Self {
-        let waits = Waits { mode: Replication::Off, replicated: 0, held: VecDeque::new() };
+        let waits = Waits { mode: Replication::Off, replicated: 0, held: VecDeque::new(), silent_since: None };
         Self {
             pending: Mutex::default(),
             applying: Mutex::new(end),
@@ -237,8 +250,7 @@ impl StoreState {
         let now = self.now();
         let mut window = self.group_commit.window.lock();
         change(&mut window);
-        let begin = |held: &Held| held.completion.result.physical_offsets.first().copied();
-        window.confirm(self.group_commit.replication.lock().held.front().and_then(begin), now);
+        window.confirm(self.group_commit.replication.lock().unreplicated(now), now);
         let lets_one_in = window.lets_one_in(now);
         drop(window);
         if lets_one_in {
@@ -346,6 +358,7 @@ impl StoreState {
                     Requester::Other => deadline.min(completion.began + OTHERS_WAIT_MAX),
                 };
                 waits.held.push_back(Held { end, deadline, completion });
+                waits.silent_since.get_or_insert(now);
                 return;
             }
             Replication::Awaited | Replication::Off => PutStatus::Ok,
@@ -363,13 +376,17 @@ impl StoreState {
 
     /// A slave has everything before `position`.
     pub(crate) fn replicated(&self, position: u64) {
+        let now = self.now();
         let released: Vec<Held> = {
             let mut waits = self.group_commit.replication.lock();
-            waits.replicated = waits.replicated.max(position);
             let count = waits.held.partition_point(|held| held.end <= position);
+            if position > waits.replicated {
+                waits.replicated = position;
+                waits.silent_since = (count < waits.held.len()).then_some(now);
+            }
             waits.held.drain(..count).collect()
         };
-        self.release(released, PutStatus::Ok, self.now());
+        self.release(released, PutStatus::Ok, now);
     }
 
     /// Sets whether puts wait for a slave. Puts that wait already are answered by the new mode.
@@ -377,6 +394,7 @@ impl StoreState {
         let released: Vec<Held> = {
             let mut waits = self.group_commit.replication.lock();
             waits.mode = mode;
+            waits.silent_since = None;
             if mode != Replication::Awaited {
                 waits.held.drain(..).collect()
             } else {
@@ -420,6 +438,7 @@ impl StoreState {
         self.release(held, PutStatus::FlushSlaveTimeout, now);
         if self.group_commit.waiting_sends() > 0 {
             is_waiting = true;
+            self.move_window(|_| {});
             self.group_commit.resume_appends();
         }
         is_waiting

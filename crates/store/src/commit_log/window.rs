@@ -13,6 +13,10 @@ const ROUND_BYTES_MIN: u64 = 4 << 20;
 const OVERLOADED_ROUND_BYTES_MIN: u64 = 1 << 20;
 /// A round of up to so many bytes shows the latency of a sync.
 const SMALL_ROUND_BYTES: u64 = 2 * OVERLOADED_ROUND_BYTES_MIN;
+/// A slow round of up to so many bytes shows that the syncs are slow, and nothing about the disk's bandwidth.
+const TINY_ROUND_BYTES: u64 = 256 << 10;
+/// The bytes of a round while larger rounds take no longer than such a tiny one.
+const WIDE_ROUND_BYTES: u64 = 128 << 20;
 /// How long a full round should take in an overload. Two rounds and the wait before them leave a second for disks that vary.
 const OVERLOADED_ROUND_TIME: Duration = Duration::from_millis(800);
 /// An overload lasts this long after a send was refused.
@@ -38,6 +42,8 @@ pub(super) struct Window {
     sampled: Option<Instant>,
     /// How long a round takes however small it is.
     latency: Duration,
+    /// After a slow tiny round: the time within which a larger round shows no limit of the bandwidth. A longer or a quick round ends it.
+    wide_within: Option<Duration>,
     /// How many sends wait for room.
     waiting: usize,
     /// When a send was last refused.
@@ -92,6 +98,10 @@ impl Window {
         } else {
             (ROUND_TIME, ROUND_BYTES_MIN)
         };
+        let running_for =
+            self.round.map_or(Duration::ZERO, |round| now.saturating_duration_since(round.began));
+        let is_wide = self.wide_within.is_some_and(|within| running_for <= within);
+        let bytes_min = if is_wide { WIDE_ROUND_BYTES } else { bytes_min };
         // No round is quicker than the latency. With a shorter goal, each round would get fewer bytes than the last.
         let round_time = round_time.max(self.latency * 3 / 2);
         let round_bytes = ((bytes_per_second * round_time.as_secs_f64()) as u64).max(bytes_min);
@@ -132,6 +142,8 @@ impl Window {
         let bytes = self.confirmed.saturating_sub(round.confirmed);
         // The round before has to be as slow, so that one stall does not count.
         self.latency = took.min(if bytes <= SMALL_ROUND_BYTES { self.samples[0].took } else { self.latency });
+        let wide_within = if bytes <= TINY_ROUND_BYTES { Some(took * 5 / 4) } else { self.wide_within };
+        self.wide_within = wide_within.filter(|within| (QUICK_ROUND..=*within).contains(&took));
         self.samples.rotate_right(1);
         self.samples[0] = Sample { took, bytes };
         self.sampled = Some(now);

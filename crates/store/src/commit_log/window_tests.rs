@@ -127,6 +127,22 @@ fn a_burst_that_the_disks_take_in_time_is_acknowledged_whole() {
 }
 
 #[test]
+fn a_large_burst_beside_slow_syncs_is_acknowledged_whole() {
+    for latency_ms in [300, 600, 900] {
+        let offered = |ms: u64| (1 + ms * 500).min(50_000);
+        let outcome = run(Disk::new(latency_ms, 500), None, 1_000, offered);
+        assert_eq!(outcome.acknowledged.len(), 50_000, "{latency_ms} ms");
+    }
+}
+
+#[test]
+fn an_overload_is_noticed_although_small_syncs_are_slow_too() {
+    let outcome = run(Disk::new(300, 8), None, 100_000, steady(16 * MB, 100_000));
+    let good = outcome.acknowledged.iter().filter(|sent| **sent >= 5_000).count() as u64 * 100_000;
+    assert!(good >= 10 * 4 * MB, "{good} bytes in ten seconds");
+}
+
+#[test]
 fn a_stall_of_two_seconds_refuses_nothing() {
     for (latency_ms, rate, offered) in [(2, 8, 4), (1, 500, 100), (50, 500, 50), (250, 500, 20)] {
         let healthy = Disk::new(latency_ms, rate);
@@ -140,7 +156,7 @@ fn a_stall_of_two_seconds_refuses_nothing() {
 
 #[test]
 fn slow_syncs_alone_do_not_limit_the_rate() {
-    for (latency_ms, offered) in [(250, 50), (500, 10), (900, 4), (1_400, 2)] {
+    for (latency_ms, offered) in [(250, 50), (500, 10), (700, 10), (900, 4), (1_100, 10), (1_400, 2)] {
         let outcome = run(Disk::new(latency_ms, 1_000), None, 10_000, steady(offered * MB, 10_000));
         assert_eq!((outcome.refused, outcome.late), (0, 0), "{latency_ms} ms");
     }
