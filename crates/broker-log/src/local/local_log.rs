@@ -113,9 +113,13 @@ impl LocalLog {
             directory,
             is_original: false,
         };
+        let expects_slaves = log.is_leader() && log.slaves_at_start > 0;
+        if expects_slaves {
+            log.store.keep_for_slaves(0);
+        }
         log.recover()?;
         // No read of the start can wait for a repair, but those of the broker's tasks must.
-        log.store.offer_repair(log.is_leader() && log.slaves_at_start > 0);
+        log.store.offer_repair(expects_slaves);
         Ok(Arc::new(log))
     }
 

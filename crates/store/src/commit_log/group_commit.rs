@@ -135,7 +135,8 @@ impl std::fmt::Debug for GroupCommit {
 
 impl GroupCommit {
     pub(crate) fn new(end: LogEnd) -> Self {
-        let waits = Waits { mode: Replication::Off, replicated: 0, held: VecDeque::new(), silent_since: None };
+        let waits =
+            Waits { mode: Replication::Off, replicated: 0, held: VecDeque::new(), silent_since: None };
         Self {
             pending: Mutex::default(),
             applying: Mutex::new(end),

@@ -69,7 +69,8 @@ impl StoreState {
     fn last_uploaded_before(&self) -> u64 {
         let keep_from = self.hooks.remote.as_ref().map(|remote| remote.keep_from());
         let end = keep_from.filter(|from| *from != u64::MAX).unwrap_or(0);
-        self.segments.segment_start(end.min(self.local_only_from.load(Relaxed)))
+        let needed_from = self.local_only_from.load(Relaxed).min(self.slaves_need_from.load(Relaxed));
+        self.segments.segment_start(end.min(needed_from))
     }
 
     /// The bytes of the segments that stay only while the disk is not crowded.

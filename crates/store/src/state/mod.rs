@@ -82,6 +82,8 @@ pub(crate) struct StoreState {
     pub(crate) spared_before: AtomicU64,
     /// The first unread message that tiered storage does not take, as of the last search.
     pub(crate) local_only_from: AtomicU64,
+    /// A slave may still have to copy the log from here on. It cannot fetch that from tiered storage.
+    pub(crate) slaves_need_from: AtomicU64,
     /// Whether unread messages expire soon, on a disk that will soon need their space.
     pub(crate) is_unread_at_risk: AtomicBool,
     /// Retention does not wait for its next periodic check when the visible log reaches this position.
@@ -159,6 +161,7 @@ impl StoreState {
             retention_reach: AtomicU64::new(0),
             spared_before: AtomicU64::new(0),
             local_only_from: AtomicU64::new(u64::MAX),
+            slaves_need_from: AtomicU64::new(u64::MAX),
             is_unread_at_risk: AtomicBool::new(false),
             check_at: AtomicU64::new(u64::MAX),
             maintenance_wake: Wake::default(),

@@ -78,6 +78,11 @@ impl MessageStore {
         self.state.uploaded_before()
     }
 
+    /// Keeps the uploaded segments from this position on for a slave, until sends would be refused.
+    pub fn keep_for_slaves(&self, position: u64) {
+        self.state.slaves_need_from.store(position, Ordering::Relaxed);
+    }
+
     /// Nothing may expire in tiered storage from this position on. That is the start of the log, unless unread messages have left
     /// the disk early: they stay as far as the disk could hold them now. It visits all consumer offsets.
     pub fn unexpiring_from(&self) -> Result<u64, StoreError> {

@@ -78,6 +78,11 @@ impl RepairFromSlaves {
             if count != before {
                 self.expect_slaves(count).await;
             }
+            log.store.keep_for_slaves(if count == 0 {
+                u64::MAX
+            } else {
+                self.connected.replicated_to(count)
+            });
             let requested = log.store.take_repair_requests();
             if !requested.is_empty()
                 && let Err(error) = self.repair_all(requested, count).await

@@ -20,6 +20,10 @@ impl Maintenance {
             // Nothing after the last checkpoint may be deleted, and a full disk cannot wait for the next one.
             unless_full(self.checkpoint(), "a checkpoint")?;
         }
+        if !(usage.takes_sends && usage.takes_sends_beside_waiting) {
+            // A slave that is away must not stop sends.
+            state.slaves_need_from.store(u64::MAX, Ordering::Relaxed);
+        }
         let (config, segments) = (state.retention.read().clone(), self.segment_times()?);
         let mut view = RetentionView { crowded_before, asked, ..self.view(&usage, &segments) };
         // A Raft group goes by the times in its log, and not by those of files.

@@ -36,6 +36,7 @@ everywhere!(
     a_topic_that_tiered_storage_keeps_holds_no_segment,
     a_full_disk_gives_up_uploaded_segments_and_no_message_expires_earlier,
     a_full_disk_keeps_the_uploaded_segment_of_a_parked_transaction,
+    a_crowded_disk_leaves_no_copy_behind_that_was_away_for_a_moment,
     the_bucket_keeps_no_unread_message_for_which_the_disk_has_no_space,
 );
 
@@ -386,6 +387,24 @@ async fn a_full_disk_keeps_the_uploaded_segment_of_a_parked_transaction(cell: Ce
     site.end(&half, Decision::Commit).await;
     site.expect(BILLING, "half").await;
     site.expect_deleted(position).await;
+}
+
+async fn a_crowded_disk_leaves_no_copy_behind_that_was_away_for_a_moment(cell: Cell) {
+    let mut site = cell.start_with(&TIERED).await;
+    let before = site.finish_segment().await;
+    site.fill_disks(86).await;
+    site.expect_deleted(before).await;
+    let leader = site.leader(FIRST).expect("a leader").number();
+    if let Some(other) = site.machines(FIRST).iter().find(|machine| machine.number() != leader) {
+        other.kill();
+    }
+    // A synchronous master stores these too, and responds that its slave is missing.
+    for _ in 0..3 {
+        site.send_elsewhere(FIRST, SEGMENT_BYTES as usize / 2).await;
+    }
+    pass(60).await;
+    site.start_name(FIRST).await;
+    site.expect_deleted(before + SEGMENT_BYTES).await;
 }
 
 async fn the_bucket_keeps_no_unread_message_for_which_the_disk_has_no_space(cell: Cell) {
