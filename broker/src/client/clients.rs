@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use progress::Membership;
-use protocol::body::{Body, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
+use protocol::body::{Body, ConsumeType, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
 use protocol::header::{
     GetConsumerRunningInfoRequestHeader, NotifyConsumerIdsChangedRequestHeader,
     NotifyUnsubscribeLiteRequestHeader,
@@ -28,7 +28,7 @@ use super::lite_channels::LiteChannels;
 use super::members::text_of;
 use super::registry::{Client, ClientRegistry, Registered, RegistryLimits};
 use crate::config::LiveConfig;
-use crate::consumer_group::GroupTable;
+use crate::consumer_group::{GroupTable, is_system_group};
 use crate::consumer_offset::OffsetTable;
 use crate::error::BrokerError;
 use crate::request::{Caller, ClientChannel, OtherReplicas};
@@ -83,6 +83,16 @@ impl Clients {
                 Membership::Broadcasting(client_id().map(|id| id.to_string()))
             }
         }
+    }
+
+    /// Whether an application's group has push consumers that rely on its offsets.
+    pub(crate) fn is_push(&self, group: &str) -> bool {
+        let settings = self.read().consumer_group(group).map(|group| group.settings);
+        let relies_on_offsets = |settings: ConsumerSettings| {
+            settings.consume_type == ConsumeType::ConsumePassively
+                && settings.message_model == MessageModel::Clustering
+        };
+        settings.is_some_and(relies_on_offsets) && !is_system_group(group)
     }
 
     /// Whether all members of a group keep their offsets themselves. Without members the last one decides, unless the group has

@@ -269,8 +269,11 @@ impl Puller {
     }
 
     fn provenance(&self, consumer: Consumer<'_>, offset: i64) -> Result<Provenance, StoreError> {
-        let membership = || self.parts.clients.membership(consumer.group, consumer.caller);
-        self.parts.offsets.provenance(&self.parts.store, consumer, membership, offset)
+        let PullerParts { offsets, store, clients, .. } = &self.parts;
+        if let Some(to) = offsets.late_move(store, consumer, || clients.is_push(consumer.group), offset)? {
+            return Ok(Provenance::Lost(to));
+        }
+        offsets.provenance(store, consumer, || clients.membership(consumer.group, consumer.caller), offset)
     }
 
     /// Starts a consumer's first pull of a queue since a loss or a reset again, once the log has recorded it.

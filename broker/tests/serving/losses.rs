@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::Disk;
-use protocol::body::MessageModel;
+use protocol::body::{ConsumeType, MessageModel};
 use protocol::header::ResetOffsetRequestHeader;
 use protocol::topic::PROBE_GROUP;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
@@ -124,6 +124,26 @@ async fn after_a_loss_each_consumer_without_a_stored_offset_is_moved() {
     let again = trio.client(next);
     again.heartbeat(&heartbeat).await;
     assert_eq!(again.pull("G", "TopicA", 0, 13).await.code, 19, "nor does the next leader");
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_day_after_a_loss_only_a_push_consumer_without_an_offset_is_moved() {
+    let trio = after_loss().await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    (0..3).for_each(|number| trio.set_clock_forward(number, 25 * 3_600_000));
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    let client = trio.client(trio.leader().await);
+    send(&client, 10, "new").await;
+    for (group, consume_type, count) in
+        [("push", ConsumeType::ConsumePassively, 10), ("job", ConsumeType::ConsumeActively, 5)]
+    {
+        let mut heartbeat = consumer("c1", group, "TopicA", "*", 1);
+        heartbeat.consumer_data_set[0].consume_type = consume_type;
+        client.heartbeat(&heartbeat).await;
+        assert_eq!(client.commit(group, "TopicA", 0, 8).await, 0);
+        assert_eq!(new_from(&client, group, 8).await, count, "{group}");
+    }
     trio.stop().await;
 }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::MutexGuard;
 use progress::{LossChange, Membership, NamedOffset, Provenance, Seen};
+use protocol::light::is_light;
 use protocol::topic::{DEAD_LETTERS_GROUP, PROBE_GROUP};
 use store::{MessageStore, StoreError};
 
@@ -172,6 +173,27 @@ impl OffsetTable {
             asked.moved_to.remove(group);
         }
         Ok(provenance)
+    }
+
+    /// After the day of an epoch: where to move a push consumer that names an offset which it has not got in this log. Its pulls may
+    /// have failed all that time, because the topic was lost too. Any other consumer may keep offsets of its own.
+    pub(crate) fn late_move(
+        &self,
+        store: &MessageStore,
+        consumer: Consumer<'_>,
+        is_push: impl FnOnce() -> bool,
+        offset: i64,
+    ) -> Result<Option<i64>, StoreError> {
+        let Consumer { group, topic, queue, .. } = consumer;
+        let Some(position) = self.lost_at(store).filter(|_| self.restored_at(store).is_none()) else {
+            return Ok(None);
+        };
+        let has_begun = self.newest(group, topic, queue).is_some() || self.first_pulls.is_expected(consumer);
+        if has_begun || is_light(topic) || !is_push() {
+            return Ok(None);
+        }
+        let end = signed(end_at_loss(store, topic, queue, position)?);
+        Ok((offset > end).then_some(end))
     }
 
     /// Whether a consumer's commit counts. It does not if it may be an offset of the lost log.
