@@ -330,8 +330,7 @@ impl Forwarder {
     /// Sends over the open connection, or connects first. While the leader cannot be reached, the request waits as if there were
     /// none.
     fn send(self: &Arc<Self>, address: String, parked: Parked) {
-        let is_ready = |leader: &Arc<Connection>| link::is_ready(leader, self.credentials.as_ref());
-        if let Some(leader) = self.client.connected(&address).filter(is_ready) {
+        if let Some(leader) = self.client.connected(&address).filter(|leader| link::is_ready(leader)) {
             return self.send_to(&leader, parked);
         }
         let now = self.runtime.now();

@@ -47,8 +47,8 @@ pub(super) fn response_to_offer(checks_users: bool) -> RemotingCommand {
 }
 
 /// Whether this connection needs no further proof.
-pub(super) fn is_ready(connection: &Connection, credentials: Option<&Credentials>) -> bool {
-    credentials.is_none() || connection.attached::<Shown>().is_some()
+pub(super) fn is_ready(connection: &Connection) -> bool {
+    connection.attached::<Shown>().is_some()
 }
 
 /// Whether the response to this request decides how its connection is used from then on.
@@ -64,7 +64,13 @@ pub(super) async fn show(
     credentials: Option<&Credentials>,
     passes_signatures: bool,
 ) -> Result<(), RemotingError> {
-    let Some(credentials) = credentials.filter(|_| connection.attached::<Shown>().is_none()) else {
+    if is_ready(connection) {
+        return Ok(());
+    }
+    let Some(credentials) = credentials else {
+        // An idle link may have been cut. A request that has not been sent yet can still be refused with a definite outcome.
+        connection.call(offer(), ANSWER_WITHIN).await?;
+        connection.attach(Arc::new(Shown { leader_checks_signatures: false }));
         return Ok(());
     };
     let leader_checks_signatures = passes_signatures
