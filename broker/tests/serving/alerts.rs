@@ -570,7 +570,9 @@ fn the_dashboard_counts_the_first_dead_letter_of_each_process_and_none_twice() {
         .as_str()
         .expect("a query")
         .replace("$cluster", ".*")
-        .replace("$broker", ".*");
+        .replace("$broker", ".*")
+        // promtool loads 10,000 samples at most, which the steps of a day exceed.
+        .replace("[1d:", "[1h:");
     // A sample a minute. The scrape of minute 15 fails, and the broker restarts in minute 26.
     let series = [
         ("rocketmq_send_to_dlq_messages_total", "_x10 1x4 stale 1x4 3x4 stale _x3 1x9"),
