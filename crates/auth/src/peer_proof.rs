@@ -12,6 +12,14 @@ const LINK_LABEL: &[u8] = b"between brokers of a group";
 /// The label from which the key of the Raft port is derived.
 const RAFT_LABEL: &[u8] = b"on the Raft port";
 
+impl Credentials {
+    /// The key with which brokers of a group authenticate each other. Requests are signed with another one, so that no
+    /// challenge can be a request that an attacker wants to have signed.
+    pub fn link_key(&self) -> SigningKey {
+        SigningKey::new(&self.key.sign_bytes(LINK_LABEL))
+    }
+}
+
 /// Random bytes that one side chooses for one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Challenge<const BYTES: usize>(pub [u8; BYTES]);
@@ -87,7 +95,7 @@ impl Statement<'_> {
         match self {
             Self::Replica(..) => SigningKey::of_bytes(&password.key.mac(RAFT_LABEL)),
             Self::Slave(_) => password.key.clone(),
-            Self::Link(_) => SigningKey::new(&password.key.sign_bytes(LINK_LABEL)),
+            Self::Link(_) => password.link_key(),
         }
     }
 }
