@@ -7,6 +7,7 @@ import signal
 import subprocess
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -87,6 +88,13 @@ def threads_files(pid: int, name: str) -> dict[str, str]:
         with suppress(OSError):
             texts[thread.name] = (thread / name).read_text()
     return texts
+
+
+def thread_nanoseconds(pid: int, names: Sequence[str]) -> Counter[str]:
+    """The CPU time so far of each thread whose name begins with one of these."""
+    commands, times = threads_files(pid, "comm"), threads_files(pid, "schedstat")
+    named = (thread for thread in times if commands.get(thread, "").startswith(tuple(names)))
+    return Counter({thread: int(times[thread].split()[0]) for thread in named})
 
 
 def process_seconds(pid: int) -> float:

@@ -14,6 +14,8 @@ BATCH = 32
 # Source: RocketMQ `runbroker.sh`, whose heap of 8 GiB three brokers on one machine cannot have.
 JAVA = ["java", "-Xms2g", "-Xmx2g", "-XX:+UseG1GC", "-XX:G1HeapRegionSize=16m", "-XX:G1ReservePercent=25",
         "-XX:InitiatingHeapOccupancyPercent=30", "-XX:SoftRefLRUPolicyMSPerMB=0", "-XX:+AlwaysPreTouch",
+        # A compiler thread that has ended cannot be told from the others in the CPU time of its process.
+        "-XX:-UseDynamicNumberOfCompilerThreads",
         "--add-opens=java.base/java.nio=ALL-UNNAMED", "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED",
         "--add-exports=java.base/jdk.internal.ref=ALL-UNNAMED", "-Duser.home=.", "-Drocketmq.home.dir=.",
         "-cp", ROOT / f"testing/interop/java/target/proxy-{VERSION}/lib/*"]

@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import mean
 
 from beside.cluster import Outcome
-from beside.processes import threads_files
+from beside.processes import thread_nanoseconds
 from beside.run import Run
 
 # Each load lasts so long after its warm-up.
@@ -18,6 +18,7 @@ RISE_MAX = 1.05
 SPREAD_MAX = 1.25
 # A rate can also be flat because the compilers are far behind. They may use this share of a core during the last load.
 COMPILING_MAX = 0.1
+COMPILERS = ("C1 Compiler", "C2 Compiler")
 # A broker refuses sends when its disk is nearly full, which must not count as its result.
 FREE_BYTES_MIN = 10 * 10**9
 
@@ -31,8 +32,7 @@ def compiler_nanoseconds() -> Counter[str]:
     """The CPU time so far of each JIT compiler thread in the servers and the load program."""
     used: Counter[str] = Counter()
     for pid in Path("/proc/thread-self/children").read_text().split():
-        names, times = (threads_files(int(pid), file) for file in ("comm", "schedstat"))
-        used.update({one: int(times[one].split()[0]) for one in times if "CompilerThre" in names.get(one, "")})
+        used.update(thread_nanoseconds(int(pid), COMPILERS))
     return used
 
 

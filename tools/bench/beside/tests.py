@@ -1,6 +1,7 @@
 """PYTHONPATH=tools/bench python3 -B -m unittest beside.tests"""
 
 import math
+import os
 import select
 import socket
 import subprocess
@@ -10,16 +11,16 @@ import unittest
 import xml.etree.ElementTree
 from collections import Counter
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 from beside import results, steady
 from beside.brokers import Refused
 from beside.cases import CASES, floor
 from beside.cluster import Outcome, cluster_in
-from beside.features import tools
+from beside.features import remoting, tools
 from beside.features.pipeline import RESPONSE, Pipeline, request
 from beside.gray.figures import Figures, figures_of, of_rounds, worse
-from beside.processes import CORES, Sample, limit_between
+from beside.processes import CORES, Sample, exact_cpu_seconds, limit_between
 from beside.results import PEAK, UNSTEADY, Result
 from beside.run import Cell, Run, Value, in_rounds
 
@@ -133,6 +134,16 @@ class Features(unittest.TestCase):
         for second in busy, request(0, {"withoutEffect": 1}, flag=RESPONSE):
             with self.assertRaises(Refused):
                 self.bodies_of(done, second)
+
+    def test_a_thread_that_spins_or_compiles_is_no_work_of_a_broker(self) -> None:
+        for name, counts in ("TransactionalOp", False), ("C2 CompilerThre", False), ("SendMessage", True):
+            script = f"printf '{name}' >/proc/$$/comm; for i in {{1..50000}}; do :; done; kill -STOP $$"
+            with subprocess.Popen(["bash", "-c", script]) as process:
+                os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+                cluster = Mock(servers=[Mock(process=process)])
+                used, working = exact_cpu_seconds(cluster.servers), remoting.working_seconds(cluster)
+                process.kill()
+            self.assertAlmostEqual(working / used, int(counts), places=1)
 
     def test_only_a_complete_answer_of_a_tool_has_a_time(self) -> None:
         question = tools.Question("topics", "LAST")

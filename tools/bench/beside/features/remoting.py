@@ -10,15 +10,18 @@ from beside.brokers import Keys
 from beside.cluster import SYNCED, Cluster, cluster_in, group, master
 from beside.features.loads import KEYS, LOADS, Load
 from beside.features.session import QUEUES, Session
-from beside.processes import exact_cpu_seconds
+from beside.processes import exact_cpu_seconds, thread_nanoseconds
 from beside.rocketmq import RocketMQ
 from beside.run import Cell, Run
+from beside.steady import COMPILERS
 
 TABLE = "Each feature through remoting: the brokers' CPU time / the wall time of one operation, µs"
 BASELINE = "Each feature through remoting, beside another build: the CPU time / the wall time"
 LAYOUTS = {"a master": master, "three replicas": group}
 # A JVM gets all loads so often before they count.
 WARMUPS = 2
+# From its first transaction on, this thread of RocketMQ 5.5.0 spins (apache/rocketmq#10966). So that load comes last.
+SPINNING, LAST_LOAD = "TransactionalOp", "a transaction"
 
 
 class Cost(NamedTuple):
@@ -29,13 +32,19 @@ class Cost(NamedTuple):
         return [self.cpu_us / other.cpu_us, self.wall_us / other.wall_us]
 
 
+def working_seconds(cluster: Cluster) -> float:
+    """The CPU time of the brokers so far, without the threads that serve no request."""
+    others = (thread_nanoseconds(server.process.pid, [*COMPILERS, SPINNING]) for server in cluster.servers)
+    return exact_cpu_seconds(cluster.servers) - sum(one.total() for one in others) / 1e9
+
+
 def cost_of(cluster: Cluster, session: Session, load: Load) -> Cost:
     # Each queue needs a message.
     count = max(cluster.run.size(load.operations), QUEUES)
     work = load.prepare(session, count)
-    begin, before = time.perf_counter(), exact_cpu_seconds(cluster.servers)
+    before, begin = working_seconds(cluster), time.perf_counter()
     work()
-    used, seconds = exact_cpu_seconds(cluster.servers) - before, time.perf_counter() - begin
+    seconds, used = time.perf_counter() - begin, working_seconds(cluster) - before
     # An idle broker may use no time at all.
     return Cost(max(used, 1e-9) * 1e6 / count, seconds * 1e6 / count)
 
@@ -53,9 +62,12 @@ def costs_of(run: Run, start: Callable[[Cluster], None], warmups: int = 0) -> di
     with cluster_in(run) as cluster:
         start(cluster)
         with cluster.steady_leader() as leader, Session(leader) as session:
-            for name in [*LOADS] * warmups:
-                cheapest(cluster, session, name, 1)
-            return {name: cheapest(cluster, session, name, run.rounds) for name in LOADS}
+            costs: dict[str, Cost] = {}
+            for names in [name for name in LOADS if name != LAST_LOAD], [LAST_LOAD]:
+                for name in names * warmups:
+                    cheapest(cluster, session, name, 1)
+                costs |= {name: cheapest(cluster, session, name, run.rounds) for name in names}
+            return costs
 
 
 def start_trireme(build: Path, layout: Callable[[], list[Keys]], cluster: Cluster) -> None:
