@@ -4,10 +4,12 @@
 //! broker would take this producer for busy, and delay its other checks.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use protocol::header::{CheckTransactionStateRequestHeader, EndTransactionRequestHeader};
 use protocol::message::MessageExt;
@@ -133,7 +135,11 @@ impl Checker {
         if self.open.lock().contains_key(message_id) {
             return Decision::Unknown;
         }
-        tokio::time::timeout(CHECK_TIMEOUT, (self.check)(half)).await.unwrap_or(Decision::Unknown)
+        let check = AssertUnwindSafe(async { (self.check)(half).await }).catch_unwind();
+        match tokio::time::timeout(CHECK_TIMEOUT, check).await {
+            Ok(Ok(decision)) => decision,
+            Ok(Err(_)) | Err(_) => Decision::Unknown,
+        }
     }
 }
 
