@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use progress::Membership;
-use protocol::body::{Body, ConsumeType, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
+use protocol::body::{Body, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
 use protocol::header::{
     GetConsumerRunningInfoRequestHeader, NotifyConsumerIdsChangedRequestHeader,
     NotifyUnsubscribeLiteRequestHeader,
@@ -88,11 +88,7 @@ impl Clients {
     /// Whether an application's group has push consumers that rely on its offsets.
     pub(crate) fn is_push(&self, group: &str) -> bool {
         let settings = self.read().consumer_group(group).map(|group| group.settings);
-        let relies_on_offsets = |settings: ConsumerSettings| {
-            settings.consume_type == ConsumeType::ConsumePassively
-                && settings.message_model == MessageModel::Clustering
-        };
-        settings.is_some_and(relies_on_offsets) && !is_system_group(group)
+        settings.is_some_and(ConsumerSettings::relies_on_offsets) && !is_system_group(group)
     }
 
     /// Whether all members of a group keep their offsets themselves. Without members the last one decides, unless the group has

@@ -22,6 +22,13 @@ pub struct ConsumerSettings {
     pub consume_from_where: ConsumeFromWhere,
 }
 
+impl ConsumerSettings {
+    /// Whether the consumers always begin at their group's offsets. Only push consumers that share the queues do.
+    pub(crate) fn relies_on_offsets(self) -> bool {
+        self.consume_type == ConsumeType::ConsumePassively && self.message_model == MessageModel::Clustering
+    }
+}
+
 /// One group of consumers.
 #[derive(Debug, Clone)]
 pub struct ConsumerGroup<C> {

@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use diagnostics::{RefusalKind, Refused};
 use protocol::body::{
-    Body, CheckClientRequestBody, ConsumeType, ConsumerData, HeartbeatData, MessageModel,
-    SubscriptionGroupConfig, TopicConfig,
+    Body, CheckClientRequestBody, ConsumerData, HeartbeatData, SubscriptionGroupConfig, TopicConfig,
 };
 use protocol::header::UnregisterClientRequestHeader;
 use protocol::{RequestCode, perm, sys_flag, topic};
@@ -82,8 +81,7 @@ impl HeartbeatRequests {
     /// In a rolling deployment, old members may be assigned all queues of a topic that only new ones read. No pull would then begin it.
     fn begin_added_topics(&self, group: &str, connection_id: u64) {
         if let Some((settings, topics)) = self.clients.differing_topics(group, connection_id)
-            && settings.consume_type == ConsumeType::ConsumePassively
-            && settings.message_model == MessageModel::Clustering
+            && settings.relies_on_offsets()
             && Place::of(settings.consume_from_where) == Some(Place::End)
         {
             topics.into_iter().for_each(|topic| self.beginnings.begin_unassigned(group, topic));

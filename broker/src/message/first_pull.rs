@@ -4,7 +4,7 @@
 //! Always true: the recorded offset replaces no other one, and is no later than where the group would begin without it. A consumer
 //! that does not rely on its group's offset gets none, because that would be a lag without an end.
 
-use protocol::body::{ConsumeType, MessageModel};
+use protocol::body::MessageModel;
 
 use super::pull::{Pull, Puller, PullerParts};
 use crate::beginning::{Place, is_young};
@@ -30,8 +30,7 @@ impl Puller {
             return;
         }
         let push = registered.and_then(|(settings, subscription)| {
-            (subscription.is_some() && settings.consume_type == ConsumeType::ConsumePassively)
-                .then_some(settings)
+            (subscription.is_some() && settings.relies_on_offsets()).then_some(settings)
         });
         let asked = offsets.first_pulls.take(pull.consumer(), pull.offset);
         let Some(begin) = asked.or_else(|| self.begin_without_question(pull, push?)) else { return };
