@@ -36,22 +36,27 @@ pub(super) fn check(exam: &mut Exam<'_>) {
     if let Some((address, _)) = responding.first().filter(|_| {
         snapshot.brokers.is_empty() && snapshot.lost.is_empty() && snapshot.waiting().next().is_none()
     }) {
+        let start = || format!("start the brokers, and check that their namesrvAddr includes {address}.");
         exam.add(Error, "no-brokers", Subject::default(), "no broker has registered with the name servers")
-            .advice(format!("start the brokers, and check that their namesrvAddr includes {address}."));
+            .advice(advice_for_refused(&responding, None).unwrap_or_else(start));
     }
     flapping(exam);
     let is_down =
         |name: &String| !responding.is_empty() && snapshot.waiting().all(|view| view.own.broker != *name);
     for (name, lost) in snapshot.lost.iter().filter(|(name, _)| is_down(name)) {
         let summary = format!("down for {}: its messages are unavailable", span(lost.ago_ms));
-        exam.add(
+        let finding = exam.add(
             Error.once(lost.ago_ms >= exam.patience_ms || snapshot.brokers.is_empty()),
             "broker-down",
             Subject::broker(name),
             summary,
-        )
-        .evidence(format!("no name server lists it any more; its last address was {}", lost.address))
-        .advice(format!("start every process of it that still has its store, and ask again. If all are gone for good, restore a backup, or run mqadmin forgetBroker -b {}.", quoted(name)))
+        );
+        finding.evidence(format!("no name server lists it any more; its last address was {}", lost.address));
+        if let Some(advice) = advice_for_refused(&responding, Some(name)) {
+            finding.advice(advice);
+            continue;
+        }
+        finding.advice(format!("start every process of it that still has its store, and ask again. If all are gone for good, restore a backup, or run mqadmin forgetBroker -b {}.", quoted(name)))
         .on_host(host(&lost.address), "systemctl start mqbroker");
     }
     for broker in &snapshot.brokers {
@@ -60,6 +65,15 @@ pub(super) fn check(exam: &mut Exam<'_>) {
         loopback(exam, broker);
         wiped(exam, broker, &responding);
     }
+}
+
+/// The advice if a broker runs, but does not get this broker name, or any name.
+fn advice_for_refused(responding: &[(&str, &Routes)], wanted: Option<&String>) -> Option<String> {
+    let mut refused = responding.iter().flat_map(|(_, routes)| &routes.displaced);
+    let (address, name) = refused.find(|(_, name)| wanted.is_none_or(|wanted| wanted == *name))?;
+    Some(format!(
+        "read the log of the broker at {address}. The name servers refuse it the name {name}, and its log says why and what to do."
+    ))
 }
 
 pub(super) fn subject(address: &str) -> Subject<'static> {

@@ -32,6 +32,28 @@ async fn a_second_master_of_a_name_is_an_error_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_advice_names_a_superseded_store_that_waits() {
+    let mut cluster = Cluster::empty(1);
+    let first = cluster.start_of("broker-a", &[]);
+    for start in [first.clone(), cluster.start_of("broker-a", &[])] {
+        cluster.add(start).await;
+        cluster.succeed(&format!("updateTopic -b {} -t orders", cluster.address(0))).await;
+        cluster.succeed("sendMessage -t orders -p paid").await;
+        // A new topic makes the master register, which reports its message.
+        cluster.succeed(&format!("updateTopic -b {} -t refunds", cluster.address(0))).await;
+        cluster.succeed("topicRoute -t refunds").await;
+        stop_all(&mut cluster).await;
+    }
+    cluster.add(first).await;
+    let advice = format!("read the log of the broker at {}", cluster.address(0));
+    until(async || {
+        let finding = cluster.expect("error", "broker-down").await;
+        if finding.to_string().contains(&advice) { Ok(()) } else { Err(finding) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn two_emptied_replicas_of_three_found_a_group_only_after_the_old_one_is_forgotten() {
     let (mut cluster, starts) = group(1, |_| {}).await;
     cluster.succeed("sendMessage -t orders -p paid").await;
