@@ -79,6 +79,17 @@ fn a_change_writes_only_its_own_locks_and_release_0_10_reads_them() {
 }
 
 #[test]
+fn in_a_file_of_release_0_11_0_the_last_entry_of_a_queue_counts() {
+    let text = r#"{"locks":[["G",{"topic":"T","broker":"broker-a","queue":0},["a",1767225600000]],
+        ["G",{"topic":"T","broker":"broker-a","queue":1},["a",1767225600000]],
+        ["G",{"topic":"T","broker":"broker-a","queue":0},["",0]],
+        ["G",{"topic":"T","broker":"broker-a","queue":1},["b",1767225600000]]],"swept_ms":0}"#;
+    let file = LockFile::on(Arc::new(MemDisk::new()));
+    replace_file(&*file.disk, &file.path, text.replace([' ', '\n'], "").as_bytes()).unwrap();
+    assert_eq!(owners(&file.restarted(), "T"), "-b--");
+}
+
+#[test]
 fn a_torn_end_costs_only_the_locks_in_it() {
     let file = LockFile::on(Arc::new(MemDisk::new()));
     file.lock("T", 0..2, "a").unwrap();

@@ -128,7 +128,18 @@ mod tests {
         assert!(!names.records["b"].history.is_empty());
     }
 
-    /// That release reads an entry as a [`Holder`].
+    #[test]
+    fn the_masters_of_release_0_11_0_are_read_whole() {
+        let masters = serde_json::json!({"a": {
+            "store": 7, "address": "h:1", "has_had_group": true, "rivals": {"8": {"is_barred": true}},
+            "history": {"last": {"id": 7, "address": "h:1", "is_given_up": false}, "superseded": [5]},
+        }});
+        let names = KnownNames::read(BTreeMap::new(), serde_json::from_str(&masters.to_string()).unwrap());
+        assert_eq!(names.records["a"].history.successor_of(5), Some("h:1"));
+        assert_eq!(serde_json::to_value(names.masters()).unwrap(), masters);
+    }
+
+    /// Release 0.10.0 reads an entry as a [`Holder`].
     #[test]
     fn the_history_outlasts_a_restart_and_does_not_disturb_a_rollback() {
         let mut names = KnownNames::default();

@@ -159,6 +159,17 @@ mod tests {
     }
 
     #[test]
+    fn an_epoch_of_release_0_11_0_keeps_its_date_in_the_log_and_in_the_tables() {
+        let offsets = OffsetTable::new(1);
+        offsets
+            .apply(br#"{"Commit":{"commits":[],"loss":{"Restore":{"position":9}},"epoch_ms":5}}"#)
+            .unwrap();
+        let saved = r#"{"power_cut_at":0,"restored_at":9,"began_ms":5,"verified":{},"verified_count":0,"earlier":[]}"#;
+        assert_eq!(offsets.losses.snapshot(), serde_json::from_str(saved).unwrap());
+        assert_eq!(offsets.losses.ends_ms.load(Ordering::Acquire), 5 + 24 * 3_600_000);
+    }
+
+    #[test]
     fn an_epoch_of_release_0_10_0_gets_its_date_once() {
         let offsets = OffsetTable::new(1);
         assert_eq!(offsets.date_epoch(5), None);

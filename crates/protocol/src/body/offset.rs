@@ -7,7 +7,7 @@ use crate::json::macros::bodies;
 
 bodies! {
     /// `config/consumerOffset.json` and GET_ALL_CONSUMER_OFFSET: by `topic@group`, then by queue. The members after
-    /// `offsetTable` are ours, in the file only.
+    /// `offsetTable` are ours.
     ConsumerOffsetSerializeWrapper {
         data_version: Option<DataVersion> => "dataVersion",
         offset_table: BTreeMap<String, BTreeMap<i32, i64>> => "offsetTable",
