@@ -4,7 +4,7 @@
 //! 0.10.0 send both, and its leaders expect both.
 //!
 //! Always true: a heartbeat renews only deliveries that an endpoint has confirmed. Any other delivery ends with its invisible time,
-//! because its consumer may never have got it (docs/adr/0068).
+//! because its consumer may never have got it (docs/adr/0042).
 
 use std::sync::Arc;
 

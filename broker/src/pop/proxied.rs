@@ -1,4 +1,4 @@
-//! The receives of push consumers behind nginx, whose endpoint cannot learn whether a response has arrived (docs/adr/0068).
+//! The receives of push consumers behind nginx, whose endpoint cannot learn whether a response has arrived (docs/adr/0042).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -12,7 +12,7 @@ use crate::world::{Cluster, ELECTION_MAX, Group};
 /// The time between two samples.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// For how long in all a leader may serve beside a later one. Its lease lasts one election timeout, and an answer that was delayed on
-/// its way may renew it (docs/adr/0012).
+/// its way may renew it (docs/adr/0028).
 const OVERLAP_MAX: Duration = ELECTION_MAX.saturating_mul(3);
 /// For how long after its end a fault explains an election, in microseconds.
 const AFTERMATH: u64 = 20_000_000;
