@@ -48,10 +48,16 @@ jobs:
           shared-key: checks
           cache-directories: /root/.m2/repository
           save-if: ${{ github.event_name == 'push' && github.ref == 'refs/heads/main' }}
-      # ESLint needs a newer one than Debian's.
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: actions/setup-go@v6
         with:
           go-version: stable
@@ -63,7 +69,7 @@ jobs:
       - name: Install what .ci/run takes for granted
         run: |
           apt-get update -q
-          apt-get install -qy --no-install-recommends openjdk-17-jdk-headless python3-venv systemd
+          apt-get install -qy --no-install-recommends systemd
       - if: ${{ !inputs.nightly-step }}
         run: .ci/run
       - if: ${{ inputs.nightly-step }}
@@ -98,7 +104,7 @@ jobs:
       - uses: actions/setup-java@v5
         with:
           distribution: temurin
-          java-version: 17
+          java-version: 25
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -38,6 +38,13 @@ jobs:
             echo "The tag is $GITHUB_REF_NAME, but Cargo.toml has version $version. Tag the commit as v$version." >&2
             exit 1
           fi
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -45,8 +52,7 @@ jobs:
       - name: Install tools
         run: |
           apt-get update -q
-          apt-get install -qy --no-install-recommends openjdk-17-jdk-headless python3-venv \
-            gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          apt-get install -qy --no-install-recommends gcc-aarch64-linux-gnu libc6-dev-arm64-cross
           rustup target add aarch64-unknown-linux-gnu
           rustup component add llvm-tools
           .ci/install-tools

@@ -5,7 +5,7 @@
   <artifactId>java-remoting</artifactId>
   <version>1</version>
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <rocketmq.version>5.5.0</rocketmq.version>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>

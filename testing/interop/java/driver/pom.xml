@@ -9,7 +9,7 @@
   <properties>
     <rocketmq.version>5.5.0</rocketmq.version>
     <rocketmq.tools.version>${rocketmq.version}</rocketmq.tools.version>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <out>${project.basedir}/../target/driver-${rocketmq.version}</out>
   </properties>

@@ -8,7 +8,7 @@
   <properties>
     <rocketmq.version>5.0.7</rocketmq.version>
     <out>${project.basedir}/../target/simple-${rocketmq.version}</out>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>

@@ -7,7 +7,7 @@
   <version>1</version>
   <properties>
     <rocketmq.version>5.5.0</rocketmq.version>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <out>${project.basedir}/../target/suite-${rocketmq.version}</out>
   </properties>
