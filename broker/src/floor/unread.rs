@@ -18,6 +18,7 @@ use crate::config::LiveConfig;
 use crate::consumer_group::{GroupTable, system_groups};
 use crate::consumer_offset::OffsetTable;
 use crate::lite::LiteFeature;
+use crate::pop::PopFeature;
 use crate::request::unsigned;
 use crate::topic::TopicTable;
 use crate::transaction::TransactionTable;
@@ -43,6 +44,7 @@ pub(crate) struct Unread {
     groups: Arc<GroupTable>,
     offsets: Arc<OffsetTable>,
     lite: Arc<LiteFeature>,
+    pop: Arc<PopFeature>,
     transactions: Arc<TransactionTable>,
     runtime: Runtime,
     /// Until when the first segment counts as held without another search.
@@ -57,7 +59,7 @@ impl Unread {
         topics: &Arc<TopicTable>,
         groups: &Arc<GroupTable>,
         offsets: &Arc<OffsetTable>,
-        lite: &Arc<LiteFeature>,
+        (lite, pop): (&Arc<LiteFeature>, &Arc<PopFeature>),
         transactions: &Arc<TransactionTable>,
         runtime: &Runtime,
     ) -> Self {
@@ -67,6 +69,7 @@ impl Unread {
             groups: Arc::clone(groups),
             offsets: Arc::clone(offsets),
             lite: Arc::clone(lite),
+            pop: Arc::clone(pop),
             transactions: Arc::clone(transactions),
             runtime: runtime.clone(),
             held_until: Mutex::default(),
@@ -89,9 +92,10 @@ impl Unread {
         first
     }
 
-    /// The position of the first parked transaction, whose half message no bucket has; `u64::MAX` without any.
+    /// The position of the first parked transaction or unread copy of a popped message, which no bucket has; `u64::MAX` without any.
     pub(super) fn first_local_only(&self, log: &dyn LocalQueues) -> u64 {
-        self.transactions.first_parked_position(log).unwrap_or(u64::MAX)
+        let copies = self.pop.table.first_copies(log).into_iter().map(|(_, position)| position);
+        copies.chain(self.transactions.first_parked_position(log)).min().unwrap_or(u64::MAX)
     }
 
     /// Records and logs the readers that lose messages with the log before this position. A slave's deletion costs them none.
@@ -159,7 +163,13 @@ impl Unread {
             *first = position.min(*first);
         }
         firsts.retain(|(_, name), position| *position < before && !self.outlives_in_bucket(log, name));
-        // Tiered storage takes no half messages.
+        // Tiered storage takes neither the copies of popped messages nor half messages.
+        for (name, position) in self.pop.table.first_copies(log) {
+            if position < before && self.exists(&name.group) {
+                let first = firsts.entry((name.group.into(), name.topic.into())).or_insert(position);
+                *first = position.min(*first);
+            }
+        }
         let parked = self.transactions.first_parked_position(log).filter(|position| *position < before);
         let reader = (DEAD_LETTERS_GROUP.to_owned(), topic::TRANSACTION_CHECK_MAX_TIME.to_owned());
         firsts.extend(parked.map(|position| (reader, position)));

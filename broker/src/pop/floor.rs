@@ -120,6 +120,22 @@ impl PopTable {
         retries
     }
 
+    /// The queues in which an open message is left only as a copy, each with the position of the first such copy. When it waits no
+    /// longer, that message is unread, although its group's offset points to nothing in the log.
+    pub(crate) fn first_copies(&self, queues: &dyn QueuePositions) -> Vec<(QueueName, u64)> {
+        let mut firsts = Vec::new();
+        for (name, OpenQueue { live, .. }) in self.open_queues() {
+            let copies = self.copies.look(queues, &name.topic, name.queue, |copies| Some(copies.clone()));
+            let Some(copies) = copies else { continue };
+            let min = queues.offsets(&name.topic, name.queue).start;
+            let deleted = self.open_in(&name, live.as_deref()).take_while(|(offset, _)| *offset < min);
+            if let Some(copy) = deleted.filter_map(|(offset, _)| copies.get(&offset).copied()).min() {
+                firsts.push((name.clone(), queues.needed_from(POP_COPIES, 0, copy)));
+            }
+        }
+        firsts
+    }
+
     /// The queues with open messages.
     fn open_queues(&self) -> BTreeMap<QueueName, OpenQueue> {
         let mut all = BTreeMap::new();

@@ -3,6 +3,7 @@
 //! The store does not know which messages are unread. Its owner does.
 
 use crate::light::LightEnds;
+use crate::waiting::QueuePositions;
 
 /// The messages that a consumer group has yet to read, and the open dead letters. Each call may read the disk.
 pub trait UnreadMessages: Send + Sync + 'static {
@@ -17,7 +18,7 @@ pub trait UnreadMessages: Send + Sync + 'static {
 }
 
 /// The queues of the log on this disk.
-pub trait LocalQueues {
+pub trait LocalQueues: QueuePositions {
     /// The position of a queue's first message from this offset on; `u64::MAX` without any. It is 0 if the queue cannot
     /// be read now, or if only tiered storage has that message.
     fn position_from(&self, topic: &str, queue_id: u32, queue_offset: u64) -> u64;

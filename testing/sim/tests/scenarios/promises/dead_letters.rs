@@ -8,6 +8,7 @@ use crate::stage::*;
 everywhere!(
     a_dead_letter_that_has_outlived_its_original_is_resent_to_its_group_alone,
     a_resent_dead_letter_that_fails_again_can_be_resent_again,
+    a_resent_dead_letter_stays_until_its_group_reads_it,
 );
 
 const AUDIT: &str = "audit";
@@ -103,4 +104,21 @@ async fn a_resent_dead_letter_that_fails_again_can_be_resent_again(cell: Cell) {
     assert_eq!(resend(&site, 1).await, ResponseCode::Success);
     site.expect(BILLING, "poison").await;
     site.expect_nothing_for(BILLING, 90).await;
+}
+
+async fn a_resent_dead_letter_stays_until_its_group_reads_it(cell: Cell) {
+    let site = cell.start().await;
+    let broken = Consumer { retries: Some(0), listener: |_, _| Reply::RetrySoon, ..Consumer::ALL };
+    outlive_originals(&site, broken, "poison").await;
+    assert_eq!(resend(&site, 0).await, ResponseCode::Success);
+    let close = RemotingCommand::request(RequestCode::UpdateConsumerOffset)
+        .with_ext("consumerGroup", topic::DEAD_LETTERS_GROUP)
+        .with_ext("topic", &topic::dlq_topic(BILLING))
+        .with_ext("queueId", "0")
+        .with_ext("commitOffset", "1");
+    site.ask(close).await;
+    pass(SAVED).await;
+    site.expire().await;
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, "poison").await;
 }
