@@ -1,10 +1,13 @@
 //! The way to the other broker names of a topic, which may run RocketMQ or an earlier release.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use diagnostics::LOST_BROKERS;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use net::Network;
 use protocol::body::{Body, TopicRouteData};
 use protocol::header::route_request;
@@ -16,6 +19,8 @@ use crate::topic::TopicWriter;
 
 /// How long a name server or a broker may take. A table of offsets can be large.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+/// A name server that responds so much later than another one counts as down.
+const LATER_MAX: Duration = Duration::from_secs(1);
 
 /// Why a broker name has not done what it was asked.
 #[derive(Debug)]
@@ -95,14 +100,22 @@ impl OtherNames {
         responses.iter().flat_map(lost_in).filter(|name| **name != *self.broker).collect()
     }
 
-    /// The responses of the name servers that answer registrations; `None` if one of them fails, or if all are down.
+    /// The responses of the name servers that are not down; `None` if all are.
     async fn ask_name_servers(&self, request: RemotingCommand) -> Option<Vec<RemotingCommand>> {
         let request = request.with_ext(LOST_BROKERS, "true");
-        let mut responses = Vec::new();
-        for server in self.topics.registration.answering()? {
-            responses.push(self.name_servers.call(&server, request.clone(), ANSWERED_WITHIN).await.ok()?);
+        let servers = self.topics.registration.answering()?;
+        if servers.is_empty() {
+            return Some(Vec::new());
         }
-        Some(responses)
+        let calls = FuturesUnordered::new();
+        for server in &servers {
+            calls.push(self.name_servers.call(server, request.clone(), ANSWERED_WITHIN));
+        }
+        let mut responses = calls.filter_map(|response| ready(response.ok()));
+        let first = responses.next().await?;
+        let mut all: Vec<_> = responses.take_until(tokio::time::sleep(LATER_MAX)).collect().await;
+        all.insert(0, first);
+        Some(all)
     }
 }
 

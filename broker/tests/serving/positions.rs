@@ -19,7 +19,7 @@ use protocol::{RemotingCommand, RequestCode};
 use tokio::time::Instant;
 
 use crate::popping::{make_topic, pass};
-use crate::simulated::{CLIENT, World};
+use crate::simulated::{CLIENT, MASTER, World};
 use crate::support::{Client, consumer, open_name_server, stop};
 use crate::trio::Trio;
 
@@ -284,6 +284,23 @@ async fn master(world: &World, number: u8, disk: &Arc<MemDisk>) -> (Broker, Clie
     let broker = Broker::start(start).await.expect("it starts");
     pass(SECOND).await;
     (broker, Client::on(world.host(CLIENT), &format!("{}:10911", machine(number))))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_server_that_hangs_beside_another_gives_a_new_group_no_old_messages() {
+    let world = World::new();
+    let _name_servers = [100, 101].map(|number| {
+        let (network, disk) = (world.host(machine(number)), Arc::new(MemDisk::new()));
+        NameServer::start(open_name_server(), &world.runtime, &network, disk).expect("it starts")
+    });
+    let broker = world.start(&[("namesrvAddr", "10.0.1.100:9876;10.0.1.101:9876")]).await;
+    let client = world.client();
+    three_old(&client, 0).await;
+    world.network.cut(MASTER, machine(100));
+    assert_eq!(client.offset("New", "TopicA", None).await, (22, None));
+    world.network.cut(MASTER, machine(101));
+    assert_eq!(client.offset("InDoubt", "TopicA", None).await, (0, Some(1)));
+    stop(broker).await;
 }
 
 /// Has the group G consume TopicA.
