@@ -20,7 +20,7 @@ use super::feature::DelayFeature;
 use super::progress::Delivered;
 use crate::catch_up::DueWork;
 use crate::config::{DelayLevels, LiveConfig};
-use crate::delivery::{DeliveryService, Ending, UNUSED_PERIOD, WAITING_PERIOD, is_held};
+use crate::delivery::{DeliveryService, Ending, UNUSED_PERIOD, WAITING_PERIOD, is_paused};
 use crate::error::BrokerError;
 use crate::log::TransferGuard;
 use crate::message::MessageWriter;
@@ -124,7 +124,7 @@ impl Work for Levels {
         let is_stopping = self.ending.is_near();
         let is_active = self.parts.feature.activity.is_recent(now);
         if !self.parts.writer.log.is_leader() {
-            if is_held(&*self.parts.writer.log) && !self.finish(now) {
+            if is_paused(&*self.parts.writer.log) && !self.finish(now) {
                 return Next::At(now + TICK);
             }
             for level in &mut self.levels {
@@ -132,7 +132,7 @@ impl Work for Levels {
             }
             self.advanced.clear();
             self.guards.clear();
-            let pause = if is_active || is_held(&*self.parts.writer.log) { TICK } else { UNUSED_PERIOD };
+            let pause = if is_active || is_paused(&*self.parts.writer.log) { TICK } else { UNUSED_PERIOD };
             return if is_stopping { self.ending.end() } else { Next::At(now + pause) };
         }
         let now_ms = self.parts.writer.runtime.unix_ms();

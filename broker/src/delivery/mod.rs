@@ -13,7 +13,7 @@ use crate::message::{MessageWriter, destination_of};
 use crate::topic::TopicTable;
 
 pub(crate) use flight::{AfterFailure, Flight};
-pub(crate) use service::{DeliveryService, Ending, UNUSED_PERIOD, WAITING_PERIOD, is_held};
+pub(crate) use service::{DeliveryService, Ending, UNUSED_PERIOD, WAITING_PERIOD, is_paused};
 
 /// Appends a message that waited to the topic that it was sent to. Consumers get its properties as sent, with those that
 /// the wait added: applications read them. `more_properties` are left out of a message that has no room for them.

@@ -21,8 +21,8 @@ pub(crate) const WAITING_PERIOD: Duration = Duration::from_secs(1);
 /// The rest of a service for which no message waits. A new message in its queue wakes it, and so does a change of the leadership.
 pub(crate) const UNUSED_PERIOD: Duration = Duration::from_secs(10);
 
-/// Whether a broker that does not serve as the leader is only on hold. The end of a hold wakes no service.
-pub(crate) fn is_held(log: &dyn BrokerLog) -> bool {
+/// Whether a broker that does not serve as the leader is only paused. The end of a pause wakes no service.
+pub(crate) fn is_paused(log: &dyn BrokerLog) -> bool {
     matches!(*log.leadership().borrow(), Leadership::Leads { .. })
 }
 

@@ -25,7 +25,7 @@ use super::table::TransactionChange;
 use crate::catch_up::{CatchUp, DueWork};
 use crate::config::{Config, LiveConfig};
 use crate::consumer_offset::OffsetTable;
-use crate::delivery::{UNUSED_PERIOD, WAITING_PERIOD, is_held};
+use crate::delivery::{UNUSED_PERIOD, WAITING_PERIOD, is_paused};
 use crate::error::BrokerError;
 use crate::feature::Service;
 use crate::log::LogError;
@@ -160,7 +160,7 @@ impl Checks {
                 self.questions.forget();
                 self.transactions.table.leadership_lost();
             }
-            return if is_active || is_held(&*self.transactions.writer.log) { TICK } else { UNUSED_PERIOD };
+            return if is_active || is_paused(&*self.transactions.writer.log) { TICK } else { UNUSED_PERIOD };
         }
         let next_half = || self.transactions.table.current().halves.next();
         let (leads_since, _) = *self.leads_since.get_or_insert_with(|| (now, next_half()));

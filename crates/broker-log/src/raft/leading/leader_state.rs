@@ -1,12 +1,12 @@
 //! Whether this replica leads: it decides whether a request is served here, and if not, which replica can serve it.
 //!
 //! The state is read on every request, so the common question is one atomic load. The role task changes it, and a leadership
-//! transfer holds it.
+//! transfer pauses it.
 //!
 //! Always true:
-//! - Once `hold` and then `until_served` have returned, no admitted request is still on its way to the log, and none is admitted
-//!   before the hold ends.
-//! - Several holds can exist at the same time, and requests wait for the end of all. A change of the leadership ends them.
+//! - Once `pause` and then `until_served` have returned, no admitted request is still on its way to the log, and none is admitted
+//!   before the pause ends.
+//! - Several pauses can exist at the same time, and requests wait for the end of all. A change of the leadership ends them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -25,9 +25,9 @@ const LEFT_YET: Duration = Duration::from_micros(500);
 pub(in crate::raft) struct LeaderState {
     leads: AtomicBool,
     leadership: watch::Sender<Leadership>,
-    /// Whether a leader admits no new requests because it is about to transfer the leadership: whether there are `holds`.
-    is_held: AtomicBool,
-    holds: Mutex<Holds>,
+    /// Whether a leader admits no new requests because it is about to transfer the leadership: whether there are `pauses`.
+    is_paused: AtomicBool,
+    pauses: Mutex<Pauses>,
     /// Whether a new leader still creates what it needs before it can serve requests. Until then no client is sent to it.
     is_beginning: AtomicBool,
     /// The number of requests between the check of `leads` and the log. Of the two counters, new requests use the one of the
@@ -41,32 +41,32 @@ pub(in crate::raft) struct LeaderState {
 }
 
 #[derive(Debug, Default)]
-struct Holds {
+struct Pauses {
     count: usize,
-    /// The number of the current leadership. A hold of an earlier one has ended.
+    /// The number of the current leadership. A pause of an earlier one has ended.
     leadership: u64,
 }
 
 /// A leader that admits no further requests, until this is dropped or the leadership changes.
 #[derive(Debug)]
-pub(in crate::raft) struct Hold {
+pub(in crate::raft) struct Pause {
     state: Arc<LeaderState>,
     leadership: u64,
     is_kept: bool,
 }
 
-impl Hold {
-    /// Lets only a change of the leadership end this hold. For a leader that has transferred the leadership and has not seen the
+impl Pause {
+    /// Lets only a change of the leadership end this pause. For a leader that has transferred the leadership and has not seen the
     /// change yet.
     pub(in crate::raft) fn keep(mut self) {
         self.is_kept = true;
     }
 }
 
-impl Drop for Hold {
+impl Drop for Pause {
     fn drop(&mut self) {
         if !self.is_kept {
-            self.state.end_hold(self.leadership);
+            self.state.end_pause(self.leadership);
         }
     }
 }
@@ -101,8 +101,8 @@ impl LeaderState {
         Self {
             leads: AtomicBool::new(false),
             leadership: watch::Sender::new(Leadership::Leaderless { term: 0 }),
-            is_held: AtomicBool::new(false),
-            holds: Mutex::default(),
+            is_paused: AtomicBool::new(false),
+            pauses: Mutex::default(),
             is_beginning: AtomicBool::new(false),
             inside: Default::default(),
             turn: AtomicUsize::new(0),
@@ -113,7 +113,7 @@ impl LeaderState {
 
     /// Whether requests are served here.
     pub(in crate::raft) fn leads(&self) -> bool {
-        self.leads.load(Ordering::SeqCst) && !self.is_held.load(Ordering::SeqCst)
+        self.leads.load(Ordering::SeqCst) && !self.is_paused.load(Ordering::SeqCst)
     }
 
     /// The current leadership.
@@ -131,31 +131,31 @@ impl LeaderState {
         *self.followed_since.lock()
     }
 
-    /// Sets the leadership, and ends a hold of the previous one. Returns false if nothing changed.
+    /// Sets the leadership, and ends a pause of the previous one. Returns false if nothing changed.
     pub(super) fn set(&self, leadership: Leadership, now: Instant) -> bool {
         self.change(leadership, false, now)
     }
 
-    /// The same for a leader that begins on hold.
-    pub(super) fn set_held(&self, leadership: Leadership, now: Instant) -> bool {
+    /// The same for a leader that begins paused.
+    pub(super) fn set_paused(&self, leadership: Leadership, now: Instant) -> bool {
         self.change(leadership, true, now)
     }
 
-    fn change(&self, next: Leadership, is_held: bool, now: Instant) -> bool {
+    fn change(&self, next: Leadership, is_paused: bool, now: Instant) -> bool {
         self.leadership.send_if_modified(|current| {
             if *current == next {
                 return false;
             }
-            self.is_beginning.store(is_held, Ordering::SeqCst);
-            let mut holds = self.holds.lock();
-            *holds = Holds { count: usize::from(is_held), leadership: holds.leadership + 1 };
-            // The order matters: a leader that begins on hold admits no request in between.
-            if is_held {
-                self.is_held.store(true, Ordering::SeqCst);
+            self.is_beginning.store(is_paused, Ordering::SeqCst);
+            let mut pauses = self.pauses.lock();
+            *pauses = Pauses { count: usize::from(is_paused), leadership: pauses.leadership + 1 };
+            // The order matters: a leader that begins paused admits no request in between.
+            if is_paused {
+                self.is_paused.store(true, Ordering::SeqCst);
             }
             self.leads.store(matches!(next, Leadership::Leads { .. }), Ordering::SeqCst);
-            if !is_held {
-                self.is_held.store(false, Ordering::SeqCst);
+            if !is_paused {
+                self.is_paused.store(false, Ordering::SeqCst);
             }
             let mut followed_since = self.followed_since.lock();
             match &next {
@@ -185,28 +185,28 @@ impl LeaderState {
         TransferGuard { state: Arc::clone(self), turn }
     }
 
-    /// Admits no further requests as long as the hold exists.
-    pub(super) fn hold(self: &Arc<Self>) -> Hold {
-        let mut holds = self.holds.lock();
-        holds.count += 1;
-        self.is_held.store(true, Ordering::SeqCst);
-        Hold { state: Arc::clone(self), leadership: holds.leadership, is_kept: false }
+    /// Admits no further requests as long as the pause exists.
+    pub(super) fn pause(self: &Arc<Self>) -> Pause {
+        let mut pauses = self.pauses.lock();
+        pauses.count += 1;
+        self.is_paused.store(true, Ordering::SeqCst);
+        Pause { state: Arc::clone(self), leadership: pauses.leadership, is_kept: false }
     }
 
-    fn end_hold(&self, leadership: u64) {
-        let mut holds = self.holds.lock();
-        if holds.leadership == leadership {
-            holds.count -= 1;
-            self.is_held.store(holds.count > 0, Ordering::SeqCst);
+    fn end_pause(&self, leadership: u64) {
+        let mut pauses = self.pauses.lock();
+        if pauses.leadership == leadership {
+            pauses.count -= 1;
+            self.is_paused.store(pauses.count > 0, Ordering::SeqCst);
         }
     }
 
-    /// Ends the hold with which a leader of this term began: a late call must not release a later term.
-    pub(super) fn release_in(&self, term: u64) {
+    /// Ends the pause with which a leader of this term began: a late call must not resume a later term.
+    pub(super) fn resume_in(&self, term: u64) {
         let leadership = self.leadership.borrow();
         if *leadership == (Leadership::Leads { term }) && self.is_beginning.swap(false, Ordering::SeqCst) {
-            let current = self.holds.lock().leadership;
-            self.end_hold(current);
+            let current = self.pauses.lock().leadership;
+            self.end_pause(current);
         }
     }
 
@@ -235,39 +235,39 @@ mod tests {
     }
 
     #[test]
-    fn a_held_leader_serves_no_request_until_it_is_released_or_the_leadership_changes() {
+    fn a_paused_leader_serves_no_request_until_it_resumes_or_the_leadership_changes() {
         let state = leader();
-        let (first, second) = (state.hold(), state.hold());
+        let (first, second) = (state.pause(), state.pause());
         drop(first);
         assert!(!state.leads());
         drop(second);
         assert!(state.leads());
-        state.hold().keep();
-        let old = state.hold();
+        state.pause().keep();
+        let old = state.pause();
         assert!(!state.leads());
         let now = Instant::now();
         assert!(state.set(Leadership::Leaderless { term: 2 }, now));
         assert!(state.set(Leadership::Leads { term: 3 }, now));
-        assert!(state.leads(), "a new term is not held");
-        let _new = state.hold();
+        assert!(state.leads(), "a new term is not paused");
+        let _new = state.pause();
         drop(old);
-        assert!(!state.leads(), "the end of a hold counts in its own term");
+        assert!(!state.leads(), "the end of a pause counts in its own term");
     }
 
     #[test]
-    fn a_leader_that_begins_held_is_released_by_its_own_term_alone() {
+    fn a_leader_that_begins_paused_is_resumed_by_its_own_term_alone() {
         let state = Arc::new(LeaderState::new());
-        assert!(state.set_held(Leadership::Leads { term: 5 }, Instant::now()));
+        assert!(state.set_paused(Leadership::Leads { term: 5 }, Instant::now()));
         assert!(!state.leads());
-        state.release_in(3);
+        state.resume_in(3);
         assert!(!state.leads() && state.is_beginning());
-        state.release_in(5);
+        state.resume_in(5);
         assert!(state.leads() && !state.is_beginning());
-        let transfer = state.hold();
-        state.release_in(5);
-        assert!(!state.leads(), "a transfer holds it");
+        let transfer = state.pause();
+        state.resume_in(5);
+        assert!(!state.leads(), "a transfer pauses it");
         drop(transfer);
-        state.set_held(Leadership::Follows { term: 6, leader: None }, Instant::now());
+        state.set_paused(Leadership::Follows { term: 6, leader: None }, Instant::now());
         state.set(Leadership::Leads { term: 7 }, Instant::now());
         assert!(state.leads());
     }
@@ -276,7 +276,7 @@ mod tests {
     async fn a_transfer_waits_for_running_requests_and_not_for_later_ones() {
         let state = leader();
         let early = state.enter();
-        let _hold = state.hold();
+        let _pause = state.pause();
         let waited = async {
             state.until_served().await;
             assert!(!state.leads());
@@ -296,7 +296,7 @@ mod tests {
     async fn a_transfer_waits_for_every_running_request() {
         let state = leader();
         let guard = state.defer_transfer();
-        let _hold = state.hold();
+        let _pause = state.pause();
         let mut waiting = std::pin::pin!(state.until_served());
         let soon = std::time::Duration::from_millis(5);
         assert!(tokio::time::timeout(soon, &mut waiting).await.is_err());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_log::{GroupError, Role};
 use tokio::sync::oneshot;
 
-use super::leader_state::Hold;
+use super::leader_state::Pause;
 use crate::BrokerLog;
 use crate::raft::replica::RaftReplica;
 
@@ -30,11 +30,11 @@ impl RaftReplica {
         let syncs = (self.log.sync_time() * 3).min(SLOW_DISKS_MAX);
         let deadline = tokio::time::Instant::now() + within + commits + syncs;
         let mut outcome = Ok(());
-        let mut hold: Option<Hold> = None;
+        let mut pause: Option<Pause> = None;
         loop {
             if !self.is_raft_leader() {
                 // The state of this replica follows in a moment. A request that it admits before would be refused by the log.
-                hold.into_iter().for_each(Hold::keep);
+                pause.into_iter().for_each(Pause::keep);
                 // A replica that took over after our timeout leads all the same.
                 return match outcome {
                     _ if !is_named => Ok(()),
@@ -47,8 +47,8 @@ impl RaftReplica {
                 tracing::warn!(target, "leadership transfer timed out");
                 return Err(GroupError::TimedOut);
             }
-            // In a new term the hold of the earlier one has ended.
-            hold = Some(self.state.hold());
+            // In a new term the pause of the earlier one has ended.
+            pause = Some(self.state.pause());
             self.finish(left.min(FINISHED_WITHIN + commits)).await;
             outcome = self.log.transfer_leader(target, left.min(TAKEN_WITHIN)).await;
             if let Err(error) = &outcome {
@@ -76,12 +76,12 @@ impl RaftReplica {
     /// Commits what a leader has noted before its log stops. No other replica has taken over.
     pub(in crate::raft) async fn finish_before_stop(&self) {
         if self.is_raft_leader() {
-            self.state.hold().keep();
+            self.state.pause().keep();
             self.finish(FINISHED_WITHIN).await;
         }
     }
 
-    /// Waits until all admitted requests are committed, so that the transfer refuses none. The leader must be on hold.
+    /// Waits until all admitted requests are committed, so that the transfer refuses none. The leader must be paused.
     async fn finish(&self, within: Duration) {
         let done = async {
             self.state.until_served().await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::leader_state::{Hold, LeaderState};
+use super::leader_state::{LeaderState, Pause};
 
 /// What a leader with a full disk knows of the other replicas.
 #[derive(Debug, Default)]
@@ -13,7 +13,7 @@ pub(super) enum Search {
     #[default]
     None,
     /// It is asking them, and serves no request until they have answered.
-    UnderWay { _hold: Hold },
+    UnderWay { _pause: Pause },
     /// None has room, or none took over.
     NotFound,
 }
@@ -25,16 +25,17 @@ pub(super) struct RoomSearch {
 }
 
 impl RoomSearch {
-    /// Called when a send meets a full disk: holds the leader for a search, unless one has already failed. Returns whether it holds.
+    /// Called when a send meets a full disk: pauses the leader for a search, unless one has already failed. Returns whether the
+    /// leader is paused.
     pub(super) fn look_for_some(&self, state: &Arc<LeaderState>) -> bool {
         let mut search = self.search.lock();
         if let Search::None = *search {
-            *search = Search::UnderWay { _hold: state.hold() };
+            *search = Search::UnderWay { _pause: state.pause() };
         }
         matches!(*search, Search::UnderWay { .. })
     }
 
-    /// Ends the search, and its hold.
+    /// Ends the search, and its pause.
     pub(super) fn end(&self, how: Search) {
         *self.search.lock() = how;
     }
@@ -48,7 +49,7 @@ mod tests {
     use crate::Leadership;
 
     #[test]
-    fn a_full_leader_is_held_while_others_are_asked_and_not_after_that_was_in_vain() {
+    fn a_full_leader_is_paused_while_others_are_asked_and_not_after_that_was_in_vain() {
         let (state, room) = (Arc::new(LeaderState::new()), RoomSearch::default());
         state.set(Leadership::Leads { term: 1 }, Instant::now());
         assert!(room.look_for_some(&state) && room.look_for_some(&state));
@@ -62,11 +63,11 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_search_leaves_the_hold_of_a_transfer() {
+    fn the_end_of_a_search_leaves_the_pause_of_a_transfer() {
         let (state, room) = (Arc::new(LeaderState::new()), RoomSearch::default());
         state.set(Leadership::Leads { term: 1 }, Instant::now());
         assert!(room.look_for_some(&state));
-        let _transfer = state.hold();
+        let _transfer = state.pause();
         room.end(Search::NotFound);
         assert!(!state.leads());
     }

@@ -27,9 +27,9 @@ pub(in crate::raft) async fn lead(replica: Arc<RaftReplica>, term: u64) -> Infal
     if beginning.as_mut().now_or_never().is_some() {
         replica.state.set(Leadership::Leads { term }, replica.runtime.now());
     } else {
-        replica.state.set_held(Leadership::Leads { term }, replica.runtime.now());
+        replica.state.set_paused(Leadership::Leads { term }, replica.runtime.now());
         beginning.await;
-        replica.state.release_in(term);
+        replica.state.resume_in(term);
         replica.owner.topics_changed();
     }
     loop {
