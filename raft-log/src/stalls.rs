@@ -1,4 +1,4 @@
-//! Tells the log's owner what is held up: this process, its disk, or its leader.
+//! Tells the log's owner what is stalled: this process, its disk, or its leader.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use runtime::Durations;
 use crate::raft_log::RaftLog;
 
 impl RaftLog {
-    /// How long the log has been held up, as by a disk that hangs. Meanwhile it cannot learn who leads.
-    pub fn held_up_for(&self) -> Duration {
+    /// How long the log has been stalled, as by a disk that hangs. Meanwhile it cannot learn who leads.
+    pub fn stalled_for(&self) -> Duration {
         let now = self.replica.runtime.now();
         let by_vote = self.replica.vote_sync_began.lock().map_or(Duration::ZERO, |began| now - began);
-        self.replica.stalls.held_up_for(now).max(by_vote)
+        self.replica.stalls.stalled_for(now).max(by_vote)
     }
 
     /// How long a sync of this node takes at present, up to a few seconds.

@@ -89,7 +89,7 @@ impl Dispatch {
                 tokio::select! {
                     biased;
                     () = shutdown.requested() => {}
-                    () = looks.look_for_leader_while_held_up() => {}
+                    () = looks.look_for_leader_while_stalled() => {}
                     () = leaves.leave_replaced_leaders() => {}
                 }
             });

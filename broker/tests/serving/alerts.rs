@@ -457,10 +457,10 @@ async fn sends_that_wait_for_a_slow_disk_raise_an_alert_and_so_does_a_broker_tha
     client.send("Slow", 0, "x", "").await;
     let quick = page(&served).await;
     for _ in 0..3 {
-        disk.hold_syncs(true);
+        disk.stall_syncs(true);
         let release = async {
             tokio::time::sleep(Duration::from_millis(150)).await;
-            disk.hold_syncs(false);
+            disk.stall_syncs(false);
         };
         tokio::join!(client.send("Slow", 0, "x", ""), release);
     }

@@ -234,9 +234,9 @@ async fn a_send_back_succeeds_only_when_its_copy_is_on_the_disk() {
     let served = Served::new(broker, &directory, address, Network::Tcp);
     let client = served.client();
     let header = first_send_back(&client).await;
-    disk.hold_syncs(true);
+    disk.stall_syncs(true);
     let answer = client.ask(RequestCode::ConsumerSendMsgBack, &header).await;
-    disk.hold_syncs(false);
+    disk.stall_syncs(false);
     assert_ne!(answer.code, 0);
     served.stop().await;
 }

@@ -344,14 +344,14 @@ struct Hanging<'a>(&'a MemDisk);
 
 impl<'a> Hanging<'a> {
     fn begin(disk: &'a MemDisk) -> Self {
-        disk.hold_writes(true);
+        disk.stall_writes(true);
         Self(disk)
     }
 }
 
 impl Drop for Hanging<'_> {
     fn drop(&mut self) {
-        self.0.hold_writes(false);
+        self.0.stall_writes(false);
     }
 }
 
@@ -392,7 +392,7 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_forwards_to_the_next_one() {
     .await;
     let hanging = Hanging::begin(trio.disk(leader));
     let unanswered = client.connection().await;
-    let held_up = unanswered.call(send_request("TopicA", 0, "held up", ""), WAIT_MAX);
+    let stalled = unanswered.call(send_request("TopicA", 0, "held up", ""), WAIT_MAX);
     let sent = async {
         until_asked("it forwards", async || {
             let answer = client.call(send_request("TopicA", 0, "forwarded", "")).await;
@@ -400,8 +400,8 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_forwards_to_the_next_one() {
         })
         .await;
     };
-    let (held_up, ()) = tokio::join!(held_up, sent);
-    assert_eq!(held_up.expect("an answer").code, 1, "its outcome is unknown");
+    let (stalled, ()) = tokio::join!(stalled, sent);
+    assert_eq!(stalled.expect("an answer").code, 1, "its outcome is unknown");
     drop(hanging);
     until_asked("it follows", async || !trio.leads(leader).await).await;
     trio.stop().await;

@@ -152,18 +152,18 @@ async fn a_client_that_comes_back_during_its_send_gets_the_place_of_the_first_at
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_that_the_disks_held_up_for_longer_than_a_client_waits_keeps_its_place() {
+async fn a_message_that_the_disks_stalled_for_longer_than_a_client_waits_keeps_its_place() {
     // A disk that hangs needs threads of its own.
     let trio = Trio::start_here(&[("flushDiskType", "SYNC_FLUSH")]).await;
     let leader = trio.leader().await;
     let client = trio.client(leader);
     send(&client, "before", 0).await;
-    let hold = |are_held| (0..3).for_each(|number| trio.disk(number).hold_syncs(are_held));
-    hold(true);
+    let stall = |are_stalled| (0..3).for_each(|number| trio.disk(number).stall_syncs(are_stalled));
+    stall(true);
     let first = client.call(request("held up", 0, "")).await;
     let free = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
-        hold(false);
+        stall(false);
     };
     let (again, ()) = tokio::join!(client.call(request("held up", 1, "")), free);
     assert_ne!(first.code, 0, "its outcome is not known in time");

@@ -47,13 +47,13 @@ impl StallGuard {
         self.due.store(self.since_start(due), Ordering::Relaxed);
     }
 
-    /// How long the log's own tasks have not run: a disk that hangs holds them up.
-    pub(crate) fn held_up_for(&self, now: Instant) -> Duration {
+    /// How long the log's own tasks have not run: a disk that hangs stalls them.
+    pub(crate) fn stalled_for(&self, now: Instant) -> Duration {
         Duration::from_millis(self.since_start(now).saturating_sub(self.due.load(Ordering::Relaxed)))
     }
 
     fn look(&self, now: Instant) {
-        let is_late = self.held_up_for(now) > STALL_MIN;
+        let is_late = self.stalled_for(now) > STALL_MIN;
         let now = self.since_start(now);
         let pause = now.saturating_sub(self.looked.swap(now, Ordering::Relaxed));
         if is_late && pause > (INTERVAL + STALL_MIN).as_millis() as u64 {
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_was_held_up_waits_for_the_leader_but_not_for_ever() {
+    fn a_node_that_was_stalled_waits_for_the_leader_but_not_for_ever() {
         let began = Instant::now();
         let at = |ms| began + Duration::from_millis(ms);
         let guard = StallGuard::new(began);
@@ -118,7 +118,7 @@ mod tests {
         (0..15).for_each(|tick| guard.look(at(1500 + tick * 20)));
         assert!(!guard.may_have_missed_leader(at(1790)), "the leader had time to be heard");
         (1..40).for_each(|tick| guard.look(at(1790 + tick * 100)));
-        assert!(!guard.may_have_missed_leader(at(5700)), "held up all the time, but there is no leader");
+        assert!(!guard.may_have_missed_leader(at(5700)), "stalled all the time, but there is no leader");
         assert!(!guard.may_read_late(at(5700)), "only short pauses for a long time");
     }
 
@@ -128,7 +128,7 @@ mod tests {
         let at = |ms| began + Duration::from_millis(ms);
         let guard = StallGuard::new(began);
         guard.ran(at(0), at(120));
-        assert_eq!(guard.held_up_for(at(120)), Duration::ZERO);
+        assert_eq!(guard.stalled_for(at(120)), Duration::ZERO);
         guard.ran(at(125), at(245));
         assert!(!guard.may_have_missed_leader(at(130)));
         assert!(guard.may_have_missed_leader(at(320)));

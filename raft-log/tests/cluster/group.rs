@@ -194,9 +194,9 @@ impl Replica {
         if self.shape.in_memory { Arc::new(self.memory.clone()) } else { Arc::new(RealDisk) }
     }
 
-    /// Holds up syncs, on a disk in memory.
-    pub fn hold_syncs(&self, are_held: bool) {
-        self.memory.hold_syncs(are_held);
+    /// Stalls syncs, on a disk in memory.
+    pub fn stall_syncs(&self, are_stalled: bool) {
+        self.memory.stall_syncs(are_stalled);
     }
 
     pub fn segments(&self) -> Result<Segments, LogError> {

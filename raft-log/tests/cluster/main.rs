@@ -311,10 +311,10 @@ async fn a_leader_acknowledges_what_its_followers_have_synced_although_its_own_d
     group.write_many(0, 20, 100).await;
     for attempt in 0.. {
         let leader = group.leader().await;
-        group.replica(leader).hold_syncs(true);
+        group.replica(leader).stall_syncs(true);
         let proposed = group.replicas[&leader].propose(b"quick");
         let outcome = tokio::time::timeout(Duration::from_secs(2), proposed).await;
-        group.replica(leader).hold_syncs(false);
+        group.replica(leader).stall_syncs(false);
         // On a busy machine another leader may be elected meanwhile, which then gets the request.
         match outcome {
             Ok(Ok(_)) => break,

@@ -141,7 +141,7 @@ fn no_topic_or_group_is_visible_that_a_crash_could_take_back() {
             "topics.json.tmp" => opened.topics.get("T").is_some(),
             _ => opened.groups.get("G").is_some(),
         };
-        disk.hold_syncs(true);
+        disk.stall_syncs(true);
         std::thread::scope(|scope| {
             let proposed = scope.spawn(|| propose(&opened, &[change]));
             let written = Path::new(ROOT).join("config").join(file);
@@ -151,7 +151,7 @@ fn no_topic_or_group_is_visible_that_a_crash_could_take_back() {
                 std::thread::yield_now();
             }
             let was_seen = is_seen();
-            disk.hold_syncs(false);
+            disk.stall_syncs(false);
             proposed.join().expect("it ends").expect("kept");
             assert!(!was_seen && is_seen(), "{file}");
         });

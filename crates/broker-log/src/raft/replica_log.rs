@@ -25,8 +25,8 @@ use crate::{
 
 /// How long a stop waits for the log.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
-/// A log that is held up for longer may have lost the lead without knowing it: the others have elected another leader by then.
-const HELD_UP_MIN: Duration = Duration::from_millis(400);
+/// A log that is stalled for longer may have lost the lead without knowing it: the others have elected another leader by then.
+const STALLED_MIN: Duration = Duration::from_millis(400);
 
 /// A request that waits for a change of tables.
 struct ChangeTicket(OnApplied);
@@ -112,16 +112,16 @@ impl RaftReplica {
         self.log.status().borrow().is_standby(self.number)
     }
 
-    /// The same, but only while this replica's log is held up and cannot say who leads.
-    pub fn others_while_held_up(&self) -> Vec<String> {
-        // A leader whose syncs hang hands over, and its log is held up by the vote for the next one.
-        let held_up_for = self.held_up_for().max(self.log.sync_pace().slow_for);
-        if held_up_for < HELD_UP_MIN { Vec::new() } else { self.others() }
+    /// The same, but only while this replica's log is stalled and cannot say who leads.
+    pub fn others_while_stalled(&self) -> Vec<String> {
+        // A leader whose syncs hang hands over, and its log is stalled by the vote for the next one.
+        let stalled_for = self.stalled_for().max(self.log.sync_pace().slow_for);
+        if stalled_for < STALLED_MIN { Vec::new() } else { self.others() }
     }
 
-    /// How long the log has been held up. That of a retired replica has stopped on purpose.
-    pub(super) fn held_up_for(&self) -> Duration {
-        if self.is_retired() { Duration::ZERO } else { self.log.held_up_for() }
+    /// How long the log has been stalled. That of a retired replica has stopped on purpose.
+    pub(super) fn stalled_for(&self) -> Duration {
+        if self.is_retired() { Duration::ZERO } else { self.log.stalled_for() }
     }
 
     /// Notes what another replica said meanwhile: it leads, in this term.

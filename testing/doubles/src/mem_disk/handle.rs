@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::faults::input_output_error;
 use super::inode::Change;
-use super::{Held, Inner};
+use super::{Inner, Stalled};
 
 #[derive(Debug)]
 pub(crate) struct MemFile {
@@ -33,9 +33,9 @@ impl MemFile {
 }
 
 impl MemFile {
-    fn wait_while(&self, is_held: impl Fn(&Held) -> bool) {
-        let held = Arc::clone(&self.disk.lock().held);
-        held.1.wait_while(&mut held.0.lock(), |held| is_held(held));
+    fn wait_while(&self, is_stalled: impl Fn(&Stalled) -> bool) {
+        let stalled = Arc::clone(&self.disk.lock().stalled);
+        stalled.1.wait_while(&mut stalled.0.lock(), |stalled| is_stalled(stalled));
     }
 
     /// Gives `take` up to `len` bytes in pieces, and returns their number.
@@ -54,7 +54,7 @@ impl MemFile {
     }
 
     fn write(&self, position: u64, bytes: Bytes) -> io::Result<()> {
-        self.wait_while(|held| held.writes);
+        self.wait_while(|stalled| stalled.writes);
         self.alive(|inner| {
             inner.change()?;
             inner.faults.write()?;
@@ -95,7 +95,7 @@ impl DiskFile for MemFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.wait_while(|held| held.syncs);
+        self.wait_while(|stalled| stalled.syncs);
         self.alive(|inner| {
             inner.change()?;
             inner.syncs += 1;

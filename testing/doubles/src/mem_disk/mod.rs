@@ -46,12 +46,12 @@ pub(crate) struct Inner {
     /// The clock for the times of files; without one each change comes a millisecond after the one before.
     clock: Option<Arc<dyn Clock>>,
     /// What waits, and the condition that wakes it.
-    pub(crate) held: Arc<(Mutex<Held>, Condvar)>,
+    pub(crate) stalled: Arc<(Mutex<Stalled>, Condvar)>,
 }
 
 /// What waits on a disk that hangs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct Stalled {
     pub(crate) syncs: bool,
     pub(crate) writes: bool,
 }
@@ -129,19 +129,19 @@ impl MemDisk {
     }
 
     /// Makes syncs of files wait until this is called with false, as on a slow disk.
-    pub fn hold_syncs(&self, are_held: bool) {
-        self.hold(Held { syncs: are_held, writes: false });
+    pub fn stall_syncs(&self, are_stalled: bool) {
+        self.stall(Stalled { syncs: are_stalled, writes: false });
     }
 
     /// Makes writes and syncs of files wait until this is called with false, as on a disk that hangs.
-    pub fn hold_writes(&self, are_held: bool) {
-        self.hold(Held { syncs: are_held, writes: are_held });
+    pub fn stall_writes(&self, are_stalled: bool) {
+        self.stall(Stalled { syncs: are_stalled, writes: are_stalled });
     }
 
-    fn hold(&self, what: Held) {
-        let held = Arc::clone(&self.0.lock().held);
-        *held.0.lock() = what;
-        held.1.notify_all();
+    fn stall(&self, what: Stalled) {
+        let stalled = Arc::clone(&self.0.lock().stalled);
+        *stalled.0.lock() = what;
+        stalled.1.notify_all();
     }
 
     /// After this many more changes (writes, syncs, names) nothing works until the next `crash`.

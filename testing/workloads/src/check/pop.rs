@@ -30,7 +30,7 @@ impl PopRules {
     }
 }
 
-/// Answers that a hanging disk has held up arrive within this time after it.
+/// Answers that a hanging disk has stalled arrive within this time after it.
 const THAWED_WITHIN_US: u64 = SECOND / 5;
 
 /// A stored message: its value, its queue and its offset there. A repeated send may have stored a value twice.
@@ -184,12 +184,12 @@ impl<'a> Hold<'a> {
         if let Some(done) = done.filter(|at| *at < again) {
             return ended_by(done).filter(|_| !rules.is_effect_known);
         }
-        let is_held_up = incidents.spans.iter().any(|span| {
+        let is_stalled = incidents.spans.iter().any(|span| {
             span.nemesis.starts_with(FaultNote::HANGING_DISK)
                 && span.to - span.from >= rules.invisible_us
                 && (span.to..span.to.saturating_add(THAWED_WITHIN_US)).contains(&since)
         });
-        ended_by(again).or_else(|| Excuse::PopHeldUp.when(is_held_up && operation.outcome != Outcome::Ok))
+        ended_by(again).or_else(|| Excuse::PopHeldUp.when(is_stalled && operation.outcome != Outcome::Ok))
     }
 }
 

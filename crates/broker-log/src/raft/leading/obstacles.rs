@@ -25,10 +25,10 @@ impl RaftReplica {
         Obstacle::REASONS.map(|reason| (reason, review.gave_away.get(reason).copied().unwrap_or(0)))
     }
 
-    /// Waits until the disk holds up the log. Returns at once while it does.
-    pub async fn until_held_up(&self) {
+    /// Waits until the disk stalls the log. Returns at once while it does.
+    pub async fn until_stalled(&self) {
         // The sender lives as long as `self`.
-        drop(self.succession.is_held_up.subscribe().wait_for(|is_held_up| *is_held_up).await);
+        drop(self.succession.is_stalled.subscribe().wait_for(|is_stalled| *is_stalled).await);
     }
 
     /// Whether the disk takes messages.
@@ -131,15 +131,15 @@ pub(in crate::raft) async fn keep_examining(replica: Arc<RaftReplica>) {
         let symptoms = Symptoms {
             is_unreadable: replica.segments.unreadable().is_some(),
             sync_runs_for: disk.runs_for,
-            slow_for: disk.slow_for.max(replica.held_up_for()),
+            slow_for: disk.slow_for.max(replica.stalled_for()),
         };
         let finding = health.examine(symptoms, replica.runtime.now());
-        let is_held_up = symptoms.slow_for.max(disk.runs_for) >= EXAMINATION_PERIOD;
+        let is_stalled = symptoms.slow_for.max(disk.runs_for) >= EXAMINATION_PERIOD;
         replica
             .succession
-            .is_held_up
-            .send_if_modified(|was| std::mem::replace(was, is_held_up) != is_held_up);
-        if is_held_up || symptoms.is_unreadable || health.has_stalled() || finding.doubt.is_some() {
+            .is_stalled
+            .send_if_modified(|was| std::mem::replace(was, is_stalled) != is_stalled);
+        if is_stalled || symptoms.is_unreadable || health.has_stalled() || finding.doubt.is_some() {
             replica.state.activity.note();
         }
         replica.succession.review.lock().finding = finding;

@@ -18,8 +18,8 @@ use super::room_search::RoomSearch;
 pub(in crate::raft) struct Succession {
     /// Written by `obstacles`.
     pub(super) review: Mutex<Review>,
-    /// Whether the disk held up the log when `obstacles` last examined the machine.
-    pub(super) is_held_up: watch::Sender<bool>,
+    /// Whether the disk stalled the log when `obstacles` last examined the machine.
+    pub(super) is_stalled: watch::Sender<bool>,
     /// Wakes `hand_over`.
     pub(super) wanted: Notify,
     /// The search for a replica whose disk has room. A refused send begins it, and `hand_over` ends it.
@@ -38,7 +38,7 @@ impl Succession {
     pub(in crate::raft) fn new() -> Self {
         Self {
             review: Mutex::default(),
-            is_held_up: watch::Sender::new(false),
+            is_stalled: watch::Sender::new(false),
             wanted: Notify::new(),
             room: RoomSearch::default(),
             preferred_transfers: AtomicU64::new(0),

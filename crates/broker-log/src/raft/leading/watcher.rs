@@ -35,7 +35,7 @@ impl Watcher {
     async fn run(mut self, shutdown: Shutdown) {
         let mut status = self.replica.log.status();
         let mut integrity = self.replica.applier.integrity.subscribe();
-        let mut held_up = self.replica.succession.is_held_up.subscribe();
+        let mut stalled = self.replica.succession.is_stalled.subscribe();
         let mut log_start = self.replica.log_start.changed.subscribe();
         let mut clock = self.replica.clock.is_compared.subscribe();
         let (mut outcast, mut lacked_lease, mut progress) = (None, false, None);
@@ -68,7 +68,7 @@ impl Watcher {
             if has_moved {
                 self.replica.state.activity.note();
             }
-            let is_waiting = *held_up.borrow_and_update() || !self.replica.appends.in_flight.is_empty();
+            let is_waiting = *stalled.borrow_and_update() || !self.replica.appends.in_flight.is_empty();
             let is_idle = !has_moved && !is_waiting && !lacks_lease && seen.leader.is_some();
             tokio::select! {
                 biased;
@@ -78,7 +78,7 @@ impl Watcher {
                 _ = integrity.changed() => {}
                 () = self.replica.addresses.announced.notified() => {}
                 () = self.replica.naming.until_answer_changes() => {}
-                _ = held_up.changed() => {}
+                _ = stalled.changed() => {}
                 _ = log_start.changed() => {}
                 _ = clock.changed() => {}
                 () = self.replica.runtime.grid().sleep(if is_idle { IDLE_TICK } else { TICK }) => {}
@@ -136,7 +136,7 @@ impl Watcher {
         replica.review(obstacles);
     }
 
-    /// The leader of a later term, as long as this replica's own log is held up and does not know it.
+    /// The leader of a later term, as long as this replica's own log is stalled and does not know it.
     fn led_elsewhere(&self, status: &raft_log::Status) -> Option<Leadership> {
         let mut elsewhere = self.replica.succession.led_elsewhere.lock();
         if elsewhere.as_ref().is_some_and(|(term, _)| *term <= status.term) {

@@ -64,7 +64,7 @@ struct Released<'a>(&'a MemDisk);
 
 impl Drop for Released<'_> {
     fn drop(&mut self) {
-        self.0.hold_syncs(false);
+        self.0.stall_syncs(false);
     }
 }
 
@@ -75,7 +75,7 @@ async fn a_replica_whose_disk_hangs_is_named() {
         group(1, |starts| starts.iter_mut().zip(&disks).for_each(|(start, disk)| start.disk = disk.clone()))
             .await;
     let hung = follower(&cluster).await;
-    disks[hung].hold_syncs(true);
+    disks[hung].stall_syncs(true);
     let _released = Released(&disks[hung]);
     assert_names(&expect_under_load(&cluster, "disk-slow", 10).await, hung);
 }

@@ -266,10 +266,10 @@ async fn a_disk_that_hangs_or_fills_is_found() {
     cluster.add(Start { disk: disk.clone(), ..start }).await;
     cluster.run("updateTopic -c DefaultCluster -t orders").await;
     cluster.send(0, "t", &["good"]).await;
-    disk.hold_syncs(true);
+    disk.stall_syncs(true);
     cluster.send(0, "t", &["good"]).await;
     cluster.expect("warning", "disk-slow").await;
-    disk.hold_syncs(false);
+    disk.stall_syncs(false);
     let used = cluster.brokers[0].parts().store.figures().unwrap().disk_used;
     disk.set_capacity(Some(used * 100 / 80));
     cluster.expect("warning", "disk-filling").await;

@@ -1,6 +1,6 @@
 //! A leader whose disk hangs: how it finds the next leader itself, and how the others get away from it.
 //!
-//! A disk that hangs holds up the log. The other replicas elect another leader, and this one does not learn of it, although it still
+//! A disk that hangs stalls the log. The other replicas elect another leader, and this one does not learn of it, although it still
 //! serves its clients. So it asks the others where they serve theirs, and forwards to the one that leads. A follower does not wait
 //! for the answers of a leader that another one has replaced.
 
@@ -13,7 +13,7 @@ use protocol::{RemotingCommand, RequestCode};
 use super::forward::Forwarder;
 use crate::log::Leadership;
 
-/// How often this replica asks while its log is held up.
+/// How often this replica asks while its log is stalled.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How long a replica may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_millis(300);
@@ -67,12 +67,12 @@ impl Forwarder {
         }
     }
 
-    /// While this replica's log is held up, asks the others who leads. Runs as long as the broker does.
-    pub(super) async fn look_for_leader_while_held_up(self: Arc<Self>) {
+    /// While this replica's log is stalled, asks the others who leads. Runs as long as the broker does.
+    pub(super) async fn look_for_leader_while_stalled(self: Arc<Self>) {
         let Some(replica) = self.log.replica() else { return std::future::pending().await };
         loop {
-            replica.until_held_up().await;
-            for address in replica.others_while_held_up() {
+            replica.until_stalled().await;
+            for address in replica.others_while_stalled() {
                 if let Some(term) = self.term_of_leader_at(&address).await {
                     replica.learn_leader(term, &address);
                 }
