@@ -35,7 +35,7 @@ fn all(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
     Ok(success().with_body(parts.offsets.body().encode()))
 }
 
-/// GET_ALL_DELAY_OFFSET, for slaves. One whose retention is held back by waiting messages says so: it cannot move them itself.
+/// GET_ALL_DELAY_OFFSET, for slaves. One whose log is pinned by waiting messages says so: it cannot move them itself.
 fn all_delays(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
     if let Ok(before) = request.field(own_fields::HELD_BACK_BEFORE) {
         parts.store.move_waiting_before(before);

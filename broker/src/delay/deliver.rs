@@ -1,5 +1,5 @@
 //! Delivers a batch of delayed messages to their own topic and queue when they are due, or moves them to the timers earlier if
-//! they hold retention back.
+//! they pin old segments.
 
 use protocol::message::MessageView;
 use protocol::{properties as names, topic};

@@ -1,7 +1,7 @@
 //! Delivers delayed messages when they are due, while this broker leads.
 //!
 //! Always true: each level delivers in the order of its queue, a batch at a time, and notes its progress only when every message
-//! of the batch is stored. After a crash some may be delivered twice, none is lost. Messages that hold retention back move to the
+//! of the batch is stored. After a crash some may be delivered twice, none is lost. Messages that pin old segments move to the
 //! timers, and the rest of their level waits until the timers have delivered them.
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use store::{HeldBack, LocalQueues, QueuePositions, UnreadMessages, WaitingMessages};
+use store::{LocalQueues, PinnedSegments, QueuePositions, UnreadMessages, WaitingMessages};
 use tokio::sync::Notify;
 
 use super::unread::Unread;
@@ -16,8 +16,8 @@ pub(crate) struct Floor {
     pub(crate) unread: Unread,
     /// Whether the features have their tables. Until then any message may be waiting or unread.
     is_loaded: AtomicBool,
-    /// The furthest deletion that was held back since the mover last looked.
-    held: Mutex<Option<HeldBack>>,
+    /// The furthest segments that retention has found pinned since the mover last looked.
+    pinned: Mutex<Option<PinnedSegments>>,
     asked: Notify,
 }
 
@@ -27,7 +27,7 @@ impl Floor {
             features,
             unread,
             is_loaded: AtomicBool::new(false),
-            held: Mutex::default(),
+            pinned: Mutex::default(),
             asked: Notify::new(),
         }
     }
@@ -36,11 +36,11 @@ impl Floor {
         self.is_loaded.store(true, Ordering::Release);
     }
 
-    /// Waits until retention is held back.
-    pub(super) async fn held_back(&self) -> HeldBack {
+    /// Waits until retention finds pinned segments.
+    pub(super) async fn until_pinned(&self) -> PinnedSegments {
         loop {
-            if let Some(held) = self.held.lock().take() {
-                return held;
+            if let Some(pinned) = self.pinned.lock().take() {
+                return pinned;
             }
             self.asked.notified().await;
         }
@@ -55,9 +55,9 @@ impl WaitingMessages for Floor {
         self.features.iter().map(|feature| feature.waiting_from(queues)).min().unwrap_or(u64::MAX)
     }
 
-    fn move_forward(&self, held: HeldBack) {
-        let mut known = self.held.lock();
-        *known = known.filter(|known| known.before > held.before).or(Some(held));
+    fn move_forward(&self, pinned: PinnedSegments) {
+        let mut known = self.pinned.lock();
+        *known = known.filter(|known| known.before > pinned.before).or(Some(pinned));
         self.asked.notify_one();
     }
 }

@@ -1,6 +1,6 @@
-//! Moves waiting messages to the end of the log when they hold retention back, while this broker leads.
+//! Moves waiting messages to the end of the log when they pin old segments, while this broker leads.
 //!
-//! Always true: a message stops holding the floor only when the log has its copy. A restart or a change of leaders in between may
+//! Always true: a message stops pinning the log only when the log has its copy. A restart or a change of leaders in between may
 //! deliver it twice, and loses none.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use daemon::Tasks;
 use disk::{Bug, planted};
-use store::HeldBack;
+use store::PinnedSegments;
 use tokio::time::sleep;
 
 use super::hook::Floor;
@@ -54,7 +54,7 @@ struct Mover {
     /// The end of the log behind the last deliveries, while the disk is too full for them. Moves that free little stop there, so
     /// that they end.
     stuck_at: Option<u64>,
-    /// Whether the broker's log says that retention is held back.
+    /// Whether the broker's log says that segments are pinned.
     is_reported: bool,
 }
 
@@ -84,13 +84,13 @@ impl Mover {
     async fn run(mut self) {
         let writer = Arc::clone(&self.parts.writer);
         loop {
-            let held = self.parts.floor.held_back().await;
+            let pinned = self.parts.floor.until_pinned().await;
             if !writer.log.is_leader() {
                 self.stuck_at = None;
                 continue;
             }
             let began = writer.runtime.now();
-            let Err(reason) = self.clear(held).await else {
+            let Err(reason) = self.clear(pinned).await else {
                 self.is_reported = false;
                 continue;
             };
@@ -99,7 +99,7 @@ impl Mover {
                 self.let_deliveries_in();
             } else {
                 tracing::warn!(
-                    before = held.before,
+                    before = pinned.before,
                     "waiting messages keep retention from deleting the oldest segments: {reason}. Sends are refused if the disk \
                      fills before they are delivered"
                 );
@@ -117,7 +117,7 @@ impl Mover {
         }
     }
 
-    async fn clear(&mut self, held: HeldBack) -> Result<(), Stays> {
+    async fn clear(&mut self, pinned: PinnedSegments) -> Result<(), Stays> {
         let MoverParts { writer, delays, timers, transactions, pop, lite, .. } = &*self.parts;
         let store = &writer.store;
         let since = self.stuck_at.unwrap_or_else(|| store.commit_log_max());
@@ -125,11 +125,11 @@ impl Mover {
         self.stuck_at = (!store.has_room_for_deliveries()).then_some(since.max(delivered_at));
         let snapshot = timers.snapshot().await.map_err(BrokerError::from)?.map(|(_, snapshot)| snapshot);
         let (parts, stuck_at) = (Arc::clone(&self.parts), self.stuck_at);
-        let choose = move || parts.choose(held, snapshot, stuck_at);
+        let choose = move || parts.choose(pinned, snapshot, stuck_at);
         let Some(Clearing { before, is_crowded }) = writer.runtime.blocking(choose).await? else {
             if writer.log.has_peers() {
-                // The floors of the followers hold retention back. They rise with the timers' note.
-                timers.move_before(held.before);
+                // The floors of the followers pin the log. They rise with the timers' note.
+                timers.move_before(pinned.before);
             }
             return Ok(());
         };
@@ -138,8 +138,8 @@ impl Mover {
         delays.move_before(before);
         timers.move_before(before);
         transactions.move_before(before).await?;
-        if held.is_short {
-            let needed = before.min(held.before);
+        if pinned.is_short {
+            let needed = before.min(pinned.before);
             pop.move_before(before, needed, is_crowded).await?;
             lite.dead_letter_before(needed).await?;
         }
@@ -171,25 +171,25 @@ impl MoverParts {
         self.pop.waiting_from(queues).min(self.lite.waiting_from(queues))
     }
 
-    /// Which waiting messages move; `None` if they hold nothing back any more. Reads the disk.
+    /// Which waiting messages move; `None` if they pin nothing any more. Reads the disk.
     fn choose(
         &self,
-        held: HeldBack,
+        pinned: PinnedSegments,
         snapshot: Option<timer::Snapshot>,
         stuck_at: Option<u64>,
     ) -> Result<Option<Clearing>, Stays> {
         let store = &self.writer.store;
         let (queues, segment_bytes) = (store.queue_positions(), store.segment_bytes());
         let floor = store.waiting_from().max(store.commit_log_min());
-        let before = queues.segment_start(held.before.min(store.applied()));
+        let before = queues.segment_start(pinned.before.min(store.applied()));
         if floor >= before {
             return Ok(None);
         }
         let start = queues.segment_start(floor);
         // Popped messages wait for a day at most, which a disk with free space can afford.
-        let moves_popped = held.is_short && !planted(Bug::PoppedNeverMoves);
+        let moves_popped = pinned.is_short && !planted(Bug::PoppedNeverMoves);
         let popped = if moves_popped { u64::MAX } else { self.popped_from() };
-        let reach = queues.segment_start(held.reach.min(store.applied()).min(popped));
+        let reach = queues.segment_start(pinned.reach.min(store.applied()).min(popped));
         if reach <= start {
             return Err(Stays::Popped);
         }
@@ -223,15 +223,15 @@ impl MoverParts {
             }))
         };
         let near = start + wanted * segment_bytes;
-        let planned = match plan_until(near, held.is_short)? {
-            Plan::NotWorthIt if near < reach => plan_until(reach, held.is_short)?,
+        let planned = match plan_until(near, pinned.is_short)? {
+            Plan::NotWorthIt if near < reach => plan_until(reach, pinned.is_short)?,
             planned => planned,
         };
         match planned {
             Plan::Clear(segments) => {
                 Ok(Some(Clearing { before: start + segments as u64 * segment_bytes, is_crowded: false }))
             }
-            Plan::NotWorthIt if held.is_short && matches!(plan_until(reach, false)?, Plan::Clear(_)) => {
+            Plan::NotWorthIt if pinned.is_short && matches!(plan_until(reach, false)?, Plan::Clear(_)) => {
                 Ok(Some(Clearing { before: start + segment_bytes, is_crowded: true }))
             }
             Plan::NotWorthIt => Err(Stays::NotWorthIt),

@@ -23,7 +23,7 @@ use crate::request::unsigned;
 use crate::topic::TopicTable;
 use crate::transaction::TransactionTable;
 
-/// A search that finds the first segment held is repeated only after so many times as long as it took.
+/// A search that finds the first segment pinned is repeated only after so many times as long as it took.
 const SEARCH_REST: u32 = 100;
 /// For how long a loss is reported.
 const LOSS_KEPT: Duration = Duration::from_secs(24 * 3_600);
@@ -47,8 +47,8 @@ pub(crate) struct Unread {
     pop: Arc<PopFeature>,
     transactions: Arc<TransactionTable>,
     runtime: Runtime,
-    /// Until when the first segment counts as held without another search.
-    held_until: Mutex<Option<Instant>>,
+    /// Until when the first segment counts as pinned without another search.
+    pinned_until: Mutex<Option<Instant>>,
     /// When a crowded disk last cost each reader messages.
     losses: Mutex<BTreeMap<Reader, Instant>>,
 }
@@ -72,7 +72,7 @@ impl Unread {
             pop: Arc::clone(pop),
             transactions: Arc::clone(transactions),
             runtime: runtime.clone(),
-            held_until: Mutex::default(),
+            pinned_until: Mutex::default(),
             losses: Mutex::default(),
         }
     }
@@ -81,13 +81,13 @@ impl Unread {
     pub(super) fn first_position(&self, log: &dyn LocalQueues) -> u64 {
         let began = self.runtime.now();
         let is_unknown = self.config.get().is_slave() && !self.offsets.has_copied_master();
-        if is_unknown || self.held_until.lock().is_some_and(|until| began < until) {
+        if is_unknown || self.pinned_until.lock().is_some_and(|until| began < until) {
             return 0;
         }
         let first = self.readers_before(log, u64::MAX).into_values().min().unwrap_or(u64::MAX);
         if first < log.first_segment_end() {
             let ended = self.runtime.now();
-            *self.held_until.lock() = Some(ended + (ended - began) * SEARCH_REST);
+            *self.pinned_until.lock() = Some(ended + (ended - began) * SEARCH_REST);
         }
         first
     }

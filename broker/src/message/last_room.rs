@@ -55,6 +55,6 @@ impl LastRoom {
 fn is_needed(store: &MessageStore) -> bool {
     let may_wait =
         [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF].iter().any(|name| store.has_topic(name));
-    (may_wait || store.held_back().is_some())
+    (may_wait || store.pinned_before().is_some())
         && store.disk_usage().is_ok_and(|usage| !usage.takes_sends_beside_waiting)
 }

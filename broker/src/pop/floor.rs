@@ -94,7 +94,7 @@ impl PopTable {
             let moved = waiting().take_while(|(offset, _)| *offset < copied_before);
             let moved: BTreeMap<_, _> = moved.filter_map(|open| Some((copy_of(open.0)?, open))).collect();
             // A first delivery counts only when the group has left its segment: otherwise a slow group at the start of the log would
-            // hold all of its backlog, whatever `cleanFileForciblyEnable` says. An ordered group is here only after a failure.
+            // pin all of its backlog, whatever `cleanFileForciblyEnable` says. An ordered group is here only after a failure.
             let reached = queues.segment_start(of_original(next));
             let mut is_left = true;
             let originals = waiting().filter(|(offset, _)| *offset >= min && copy_of(*offset).is_none());

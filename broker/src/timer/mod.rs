@@ -3,7 +3,7 @@
 //! Such a message is stored in `rmq_sys_wheel_timer`, as in RocketMQ. Only the queue of this topic is authoritative. Every broker
 //! with a copy of the log reads it into a [`TimerStore`](timer::TimerStore) of its own, sorted by due time, so that a new leader
 //! can continue at once. The leader delivers due messages, and then records the delivery in the same queue (`entry`). When a
-//! waiting message holds retention back, the leader copies it to the queue's end (`refresh`).
+//! waiting message pins an old segment, the leader copies it to the queue's end (`refresh`).
 
 mod delivery;
 mod entry;

@@ -303,7 +303,7 @@ impl Timers {
         Ok(())
     }
 
-    /// Copies waiting messages that hold retention back, or that the log no longer has. A copy must precede the note of its
+    /// Copies waiting messages that pin old segments, or that the log no longer has. A copy must precede the note of its
     /// message's delivery, so nothing is copied while such a note is on its way.
     fn copy(&mut self, now: Instant) {
         let is_noting = self.delivery.as_ref().is_some_and(|delivery| delivery.is_noted);

@@ -9,7 +9,7 @@ use disk::{Disk, Segments};
 use doubles::MemDisk;
 use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, topic};
-use store::{HeldBack, KeyQuery, MessageStore};
+use store::{KeyQuery, MessageStore, PinnedSegments};
 
 use crate::lite_groups as lite;
 use crate::popping::{ANY, Ask, Popped, acknowledge, bodies, hide, pop, popped, request};
@@ -630,7 +630,7 @@ async fn a_retry_in_a_segment_that_retention_does_not_need_yet_is_no_dead_letter
     }
     fill(&client, store, 24).await;
     hide(&client, &pop(&world, &client, ordered).await[0], Duration::from_secs(1)).await;
-    store.move_waiting(HeldBack { before: SEGMENT, reach: u64::MAX, is_short: true });
+    store.move_waiting(PinnedSegments { before: SEGMENT, reach: u64::MAX, is_short: true });
     pass(2).await;
     assert_eq!(broker.parts().delays.get(2), Some(1), "the first segment is cleared");
     assert_eq!(bodies(&pop(&world, &client, ordered).await), [("failed", 1)]);
@@ -792,7 +792,7 @@ async fn the_next_messages_do_not_overtake_dead_letters_that_a_consumer_still_ho
     assert_eq!(receive().await, (1, 1));
     client.send("TopicA", 0, "next", "").await;
     lite::send(&client, &["a1"]).await;
-    store.move_waiting(HeldBack { before: SEGMENT, reach: SEGMENT, is_short: true });
+    store.move_waiting(PinnedSegments { before: SEGMENT, reach: SEGMENT, is_short: true });
     pass(5).await;
     assert_eq!((store.max_offset("%DLQ%G", 0), store.max_offset("%DLQ%L", 0)), (1, 1));
     assert_eq!(receive().await, (0, 0));
@@ -807,7 +807,7 @@ async fn a_paused_lite_group_gets_newer_messages_and_continues_if_nothing_is_del
     fill(&client, &broker.parts().store, 2).await;
     let got = lite::receive(&client, "x", 1).await;
     lite::retry_after(&client, &got[0], RETRY).await;
-    broker.parts().store.move_waiting(HeldBack { before: SEGMENT, reach: SEGMENT, is_short: true });
+    broker.parts().store.move_waiting(PinnedSegments { before: SEGMENT, reach: SEGMENT, is_short: true });
     pass(1).await;
     assert!(lite::acknowledge(&client, &got[0]).await);
     lite::send(&client, &["b0"]).await;
@@ -857,7 +857,7 @@ async fn a_slave_keeps_waiting_messages_until_its_master_has_moved_them() {
     let half = send_half(&client, "Paid", 0, "half", "").await;
     until("the slave has it", || store.waiting_from() == position(&half)).await;
     fill(&client, &master.broker.parts().store, 1).await;
-    until("it holds the slave's retention back", || store.held_back().is_some()).await;
+    until("it pins the slave's log", || store.pinned_before().is_some()).await;
     assert_eq!(store.commit_log_min(), 0);
     // The slave asks with its next request for the master's tables.
     let deleted = async {

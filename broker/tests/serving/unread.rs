@@ -174,13 +174,13 @@ async fn a_slave_that_lacks_the_offsets_of_its_master_deletes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn messages_that_tiered_storage_keeps_longer_do_not_hold_the_log() {
-    for (hours, is_held) in [("0", true), ("72", false)] {
+    for (hours, is_pinned) in [("0", true), ("72", false)] {
         let keys =
             [&crate::tiered_reads::TIERED[..], &KEYS, &[("tieredStoreFileReservedTime", hours)]].concat();
         let (_world, broker, client) = World::serving(&keys).await;
         client.send("TopicA", 0, "unread", "").await;
         commit(&client, "G", "TopicA", 0).await;
-        assert_eq!(is_kept(&broker, &client).await, is_held);
+        assert_eq!(is_kept(&broker, &client).await, is_pinned);
         assert_eq!(client.pull("G", "TopicA", 0, 0).await.bodies(), ["unread"]);
         stop(broker).await;
     }

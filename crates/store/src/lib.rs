@@ -54,4 +54,4 @@ pub use store::replicated::KnownEnds;
 pub use store::segment_contents::QueueRange;
 pub use store::shifts::Shifts;
 pub use unread::{LocalQueues, UnreadMessages};
-pub use waiting::{Admission, HeldBack, QueuePositions, WaitingMessages};
+pub use waiting::{Admission, PinnedSegments, QueuePositions, WaitingMessages};

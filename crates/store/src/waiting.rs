@@ -14,7 +14,7 @@ pub trait WaitingMessages: Send + Sync + 'static {
     fn first_position(&self, queues: &dyn QueuePositions) -> u64;
 
     /// Asks for them to be moved to the end of the log. Returns at once.
-    fn move_forward(&self, held: HeldBack);
+    fn move_forward(&self, pinned: PinnedSegments);
 }
 
 /// Finds the messages of queues in the log.
@@ -33,9 +33,9 @@ pub trait QueuePositions {
     fn segment_start(&self, position: u64) -> u64;
 }
 
-/// A deletion that waiting messages hold back.
+/// Segments that retention wants to delete, and that waiting messages pin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HeldBack {
+pub struct PinnedSegments {
     /// Retention wants to delete everything before this position now.
     pub before: u64,
     /// Later passes may delete up to here: these segments have expired too, or the disk is short of space.

@@ -23,7 +23,7 @@ use crate::stats::history::{Condition, MachineHistory};
 /// The samples of the disk that are kept, one a second.
 const DISK_SAMPLES: usize = 30;
 /// The most readers that are named for keeping expired segments.
-const HOLDERS_MAX: usize = 20;
+const PINNING_MAX: usize = 20;
 /// A write or sync that has waited this long at a sample is slow.
 const SLOW_MS: i64 = 100;
 /// With a longer flush interval, bytes that are unflushed after a second say nothing about the disk.
@@ -175,7 +175,7 @@ pub(super) fn disk(parts: &BrokerParts) -> Result<Disk, BrokerError> {
         full_follower: full_follower.map(|node| format!("n{node}")),
         consumed: is_filling.then(|| consumed(parts)),
         keeps_unread: keeps_unread && has_space,
-        held_by: if keeps_unread && parts.log.is_leader() { held_by(parts) } else { Vec::new() },
+        held_by: if keeps_unread && parts.log.is_leader() { pinned_by(parts) } else { Vec::new() },
         lost_by: lost_by.collect(),
         corrupt_at: parts.store.last_corrupt_position(),
         is_full: parts.store.is_disk_full(),
@@ -187,20 +187,20 @@ pub(super) fn disk(parts: &BrokerParts) -> Result<Disk, BrokerError> {
 }
 
 /// The readers that keep expired segments, the oldest first.
-fn held_by(parts: &BrokerParts) -> Vec<Unread> {
+fn pinned_by(parts: &BrokerParts) -> Vec<Unread> {
     let store = &parts.store;
     let expired_before = store.expired_before(u64::MAX);
     if expired_before == 0 {
         return Vec::new();
     }
     let readers = parts.floor.unread.readers_before(store.local_queues(), expired_before);
-    let mut held = Vec::from_iter(readers.into_iter().map(|((group, topic), position)| {
+    let mut pinning = Vec::from_iter(readers.into_iter().map(|((group, topic), position)| {
         let from = store.queue_positions().segment_start(position).max(store.commit_log_min());
         Unread { group, topic, held_bytes: expired_before.saturating_sub(from), ..Unread::default() }
     }));
-    held.sort_by_key(|unread| Reverse(unread.held_bytes));
-    held.truncate(HOLDERS_MAX);
-    held
+    pinning.sort_by_key(|unread| Reverse(unread.held_bytes));
+    pinning.truncate(PINNING_MAX);
+    pinning
 }
 
 /// Finds the oldest segment that a consumer group still needs.

@@ -253,7 +253,7 @@ impl Maintenance {
             segment_bytes,
             unwritten: state.segments.end().saturating_sub(state.written()),
             waiting: 0,
-            dispensable: if state.held_back().is_some() { 0 } else { state.dispensable_bytes() },
+            dispensable: if state.pinned_before().is_some() { 0 } else { state.dispensable_bytes() },
             is_in_first: state.written() <= state.segments.start() + segment_bytes,
         };
         if disk.is_scarce() {

@@ -19,7 +19,7 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// The position before which the log is deleted, unless waiting messages or uploads hold it back.
+    /// The position before which the log is deleted, unless waiting messages or uploads pin it.
     pub fn delete_before(&self) -> u64 {
         let for_age = if self.is_due { self.expired_before.min(self.unread_from) } else { 0 };
         let for_space = self.crowded_before.min(self.dispensable_before());

@@ -1,7 +1,7 @@
 //! The floor that waiting messages set for retention, and the bound that unread messages set for expiry.
 //!
-//! Always true: no decision deletes the segment of a waiting message, however full the disk is. Unread messages hold nothing that
-//! a disk needs, and no waiting message moves out of a segment that they hold while the disk has space.
+//! Always true: no decision deletes the segment of a waiting message, however full the disk is. Unread messages pin nothing that
+//! a disk needs, and no waiting message moves out of a segment that they pin while the disk has space.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +18,7 @@ use crate::light::LightEnds;
 use crate::recovery::startup::is_true;
 use crate::state::StoreState;
 use crate::unread::LocalQueues;
-use crate::waiting::{HeldBack, QueuePositions};
+use crate::waiting::{PinnedSegments, QueuePositions};
 
 impl StoreState {
     /// The position of the first message that waits; `u64::MAX` without any.
@@ -27,17 +27,19 @@ impl StoreState {
         waiting.map_or(u64::MAX, |waiting| waiting.first_position(self))
     }
 
-    /// Asks the store's owner to move the waiting messages that hold a deletion back.
-    pub(crate) fn move_waiting(&self, held: HeldBack) {
+    /// Asks the store's owner to move the waiting messages that pin these segments.
+    pub(crate) fn move_waiting(&self, pinned: PinnedSegments) {
         if let Some(waiting) = &self.hooks.waiting {
-            waiting
-                .move_forward(HeldBack { reach: self.retention_reach.load(Relaxed).max(held.reach), ..held });
+            waiting.move_forward(PinnedSegments {
+                reach: self.retention_reach.load(Relaxed).max(pinned.reach),
+                ..pinned
+            });
         }
     }
 
     /// The position before which the last decision would have deleted the log, if waiting messages kept it from that.
-    pub(crate) fn held_back(&self) -> Option<u64> {
-        Some(self.held_back_before.load(Relaxed)).filter(|before| *before > 0)
+    pub(crate) fn pinned_before(&self) -> Option<u64> {
+        Some(self.pinned_before.load(Relaxed)).filter(|before| *before > 0)
     }
 
     /// The first segment with an unread message; `u64::MAX` without any. It is before the log if only tiered storage has that message.
@@ -98,7 +100,7 @@ impl StoreState {
         self.retention_reach.store(reach.delete_before.unwrap_or(0), Relaxed);
         let wanted = decide(config, *view).delete_before;
         let floor = wanted.map_or(u64::MAX, |_| self.waiting_from());
-        self.held_back_before.store(wanted.filter(|before| floor < *before).unwrap_or(0), Relaxed);
+        self.pinned_before.store(wanted.filter(|before| floor < *before).unwrap_or(0), Relaxed);
         // A transaction may have been parked just before the floor was read.
         let uploaded_before = view.uploaded_before.min(self.uploaded_before());
         decide(config, RetentionView { keep_from: view.keep_from.min(floor), uploaded_before, ..*view })

@@ -74,8 +74,8 @@ pub(crate) struct StoreState {
     pub(crate) trimmed_to: AtomicU64,
     /// The used percentage of the disk when it was found too full; 0 while it is not.
     pub(crate) disk_full: AtomicU8,
-    /// The position before which retention would delete the log, were it not for waiting messages; 0 while they hold nothing back.
-    pub(crate) held_back_before: AtomicU64,
+    /// The position before which retention would delete the log, were it not for waiting messages; 0 while they pin nothing.
+    pub(crate) pinned_before: AtomicU64,
     /// The position up to which passes of retention may delete as things are.
     pub(crate) retention_reach: AtomicU64,
     /// The end of the expired segments while they may stay for unread messages; 0 while none may.
@@ -157,7 +157,7 @@ impl StoreState {
             synced: AtomicU64::new(0),
             applied: AtomicU64::new(end.position),
             disk_full: AtomicU8::new(0),
-            held_back_before: AtomicU64::new(0),
+            pinned_before: AtomicU64::new(0),
             retention_reach: AtomicU64::new(0),
             spared_before: AtomicU64::new(0),
             local_only_from: AtomicU64::new(u64::MAX),

@@ -207,7 +207,7 @@ impl MessageStore {
             return Err(self.state.other_segment_size(position));
         }
         // The waiting messages that keep this log get out of the way only through the master's bytes.
-        match self.refusal(if self.held_back().is_some() { Admission::Move } else { Admission::Send }) {
+        match self.refusal(if self.pinned_before().is_some() { Admission::Move } else { Admission::Send }) {
             Some(error) => Err(error),
             None => self.push(AppendRequest::Raw { position, parts, done }, Fetched::ByThread),
         }

@@ -7,7 +7,7 @@ use crate::maintenance::disk_usage::DiskUsage;
 use crate::state::OnCrowded;
 use crate::store::MessageStore;
 use crate::unread::LocalQueues;
-use crate::waiting::{Admission, HeldBack, QueuePositions};
+use crate::waiting::{Admission, PinnedSegments, QueuePositions};
 
 impl MessageStore {
     /// The position of the first message that still waits: for a delay level, a delivery time, a redelivery or the end of its
@@ -16,15 +16,15 @@ impl MessageStore {
         self.state.waiting_from()
     }
 
-    /// Notes that retention wants to delete everything before `position`, and that waiting messages hold it back. Returns at once:
+    /// Notes that retention wants to delete everything before `position`, and that waiting messages pin it. Returns at once:
     /// the leader or master moves them forward in the background.
     pub fn move_waiting_before(&self, position: u64) {
-        self.move_waiting(HeldBack { before: position, reach: position, is_short: false });
+        self.move_waiting(PinnedSegments { before: position, reach: position, is_short: false });
     }
 
     /// The same for a deletion that the disks of other replicas may need.
-    pub fn move_waiting(&self, held: HeldBack) {
-        self.state.move_waiting(held);
+    pub fn move_waiting(&self, pinned: PinnedSegments) {
+        self.state.move_waiting(pinned);
     }
 
     /// Notes that waiting messages have moved, so that a crowded disk gets their segments at once.
@@ -33,8 +33,8 @@ impl MessageStore {
     }
 
     /// The position before which the last check of this disk would have deleted the log, if waiting messages kept it from that.
-    pub fn held_back(&self) -> Option<u64> {
-        self.state.held_back()
+    pub fn pinned_before(&self) -> Option<u64> {
+        self.state.pinned_before()
     }
 
     /// The positions of the queues' messages.

@@ -250,7 +250,9 @@ impl StateSync {
         let SyncedTable { code, is_optional, .. } = table;
         let mut request = RemotingCommand::request(code).with_ext(own_fields::PROVES_ITSELF, "true");
         // Only the master can move the waiting messages that keep this log. One that does not know the field ignores it.
-        if let Some(before) = self.log.store.held_back().filter(|_| code == RequestCode::GetAllDelayOffset) {
+        if let Some(before) =
+            self.log.store.pinned_before().filter(|_| code == RequestCode::GetAllDelayOffset)
+        {
             request = request.with_ext(own_fields::HELD_BACK_BEFORE, &before.to_string());
         }
         match self.call_for_all_pages(master, request).await {

@@ -165,7 +165,7 @@ async fn move_start(replica: &RaftReplica, reports: &mut Reports, asked: bool) {
     let position = reports.trim_position(asked).max(start.get());
     let wanted = replica.segments.segment_start(reports.wanted(asked).min(replica.store.not_uploaded_from()));
     if wanted > position && replica.is_leader() {
-        replica.store.move_waiting(reports.held_back(wanted));
+        replica.store.move_waiting(reports.pinned_segments(wanted));
     }
     if position > start.recorded() {
         // On full disks the entry may find no room until this deletion has made some. The next check proposes it again.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use disk::{Bug, planted};
 use raft_rules::Quorum;
 use serde::{Deserialize, Serialize};
-use store::{Expiry, HeldBack};
+use store::{Expiry, PinnedSegments};
 
 use crate::raft::retention::group_room::EvictionPermit;
 
@@ -160,13 +160,13 @@ impl Reports {
     }
 
     /// The request to move the waiting messages before this position. The leader's own disk may be the largest.
-    pub(super) fn held_back(&self, before: u64) -> HeldBack {
+    pub(super) fn pinned_segments(&self, before: u64) -> PinnedSegments {
         let is_forced = self.of_voters.iter().any(|report| report.needed_before >= before);
         let is_short = self.is_short();
         let expiry = self.expiry(false);
         let reach =
             if expiry.crowded_before >= before { expiry.dispensable_before().max(before) } else { before };
-        HeldBack { before, reach: if is_forced && is_short { u64::MAX } else { reach }, is_short }
+        PinnedSegments { before, reach: if is_forced && is_short { u64::MAX } else { reach }, is_short }
     }
 
     fn of_other_voters(&self) -> impl Iterator<Item = &Report> {
@@ -332,8 +332,8 @@ mod tests {
 
     #[test]
     fn one_short_disk_beside_a_silent_voter_moves_and_dead_letters_no_retry() {
-        assert!(!of_three(&[HEALTHY, short(900)]).held_back(300).is_short);
-        assert!(of_three(&[short(900), short(900)]).held_back(300).is_short);
+        assert!(!of_three(&[HEALTHY, short(900)]).pinned_segments(300).is_short);
+        assert!(of_three(&[short(900), short(900)]).pinned_segments(300).is_short);
     }
 
     fn blocked() -> Report {
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_messages_hold_back_even_a_majority_that_is_short() {
+    fn waiting_messages_pin_the_log_even_for_a_majority_that_is_short() {
         let waiting = Report { keep_from: 100, ..short(900) };
         let reports = of_three(&[short(900), waiting.clone(), waiting]);
         assert_eq!((reports.wanted(false), reports.trim_position(false)), (900, 100));

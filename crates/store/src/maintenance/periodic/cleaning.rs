@@ -8,7 +8,7 @@ use super::pressure::expired_before;
 use crate::error::{StoreError, unless_full};
 use crate::maintenance::disk_usage::{DiskLevel, DiskUsage};
 use crate::maintenance::retention::RetentionView;
-use crate::waiting::HeldBack;
+use crate::waiting::PinnedSegments;
 
 impl Maintenance {
     /// Checks the disk's free space: deletes what has expired, and refuses messages while the disk is too full. Returns how many
@@ -44,8 +44,8 @@ impl Maintenance {
             }
             return Ok(0);
         };
-        if let Some(before) = state.held_back() {
-            state.move_waiting(HeldBack { before, reach: before, is_short: usage.is_short() });
+        if let Some(before) = state.pinned_before() {
+            state.move_waiting(PinnedSegments { before, reach: before, is_short: usage.is_short() });
         }
         let Some(position) = decision.delete_before else { return Ok(0) };
         if position > view.unread_from {
@@ -100,7 +100,7 @@ impl Maintenance {
         let used_percent = if usage.takes_sends { 0 } else { usage.used_percent as u8 };
         let was = self.state.disk_full.swap(used_percent, Ordering::AcqRel);
         match (was, used_percent) {
-            (0, 1..) if self.state.held_back().is_some() => tracing::error!(
+            (0, 1..) if self.state.pinned_before().is_some() => tracing::error!(
                 "the disk is {used_percent} % full, and its oldest segment holds delayed messages, retries or open transactions: \
                  messages are refused until those are delivered or moved, or space is freed"
             ),

@@ -44,7 +44,7 @@ async fn keeps_its_own_offsets(cell: Cell) {
         assert_eq!(bodies, [format!("{outage:?}")]);
         offset = next;
     }
-    // Such an application holds no segment.
+    // Such an application pins no segment.
     site.send("unread").await;
     site.expect_deleted(site.expire().await).await;
 }
@@ -64,7 +64,7 @@ async fn broadcasts(cell: Cell) {
     site.outage(Outage::KillLeader).await;
     site.send("price-3").await;
     site.expect(BILLING, "price-3 price-3").await;
-    // A broadcasting group holds no segment.
+    // A broadcasting group pins no segment.
     wider.stop().await;
     site.send("stock-3").await;
     site.expect_deleted(site.expire().await).await;
