@@ -94,8 +94,8 @@ impl RaftReplica {
         &self.store
     }
 
-    /// The part of the log that this replica has applied and still holds.
-    pub(super) fn held(&self) -> Range<u64> {
+    /// The part of the log that this replica has applied and still retains.
+    pub(super) fn retained(&self) -> Range<u64> {
         let (start, applied) = (self.segments.start(), self.log.applied().1);
         if start < self.segments.end() { start..applied.max(start) } else { applied..applied }
     }
@@ -103,7 +103,7 @@ impl RaftReplica {
     /// How many bytes at the start of the group's log this replica lacks. With any, it is incomplete.
     pub fn missing_bytes(&self) -> u64 {
         let start = self.log_start.needed_from();
-        if planted(Bug::IncompleteServes) { 0 } else { self.held().start.saturating_sub(start) }
+        if planted(Bug::IncompleteServes) { 0 } else { self.retained().start.saturating_sub(start) }
     }
 
     /// The follower that this leader needs for a majority, if its disk has no room for an append of this kind.

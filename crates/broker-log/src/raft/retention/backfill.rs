@@ -16,21 +16,21 @@ const FAILED_PAUSE: Duration = Duration::from_secs(2);
 pub(super) struct Backfill(Vec<StagedSegment>);
 
 impl Backfill {
-    /// Fetches the log from `first_held` on, if it takes no more than `room_bytes`. After an error the next call continues.
+    /// Fetches the log from `first_retained` on, if it takes no more than `room_bytes`. After an error the next call continues.
     pub(super) async fn run(
         &mut self,
         replica: &RaftReplica,
-        first_held: u64,
+        first_retained: u64,
         room_bytes: u64,
     ) -> Result<(), OperationError> {
-        let (segments, end) = (&replica.segments, replica.held().start);
+        let (segments, end) = (&replica.segments, replica.retained().start);
         let size = segments.segment_bytes();
         if self.0.first().is_some_and(|newest| newest.start() + size != end) {
             self.discard(replica).await;
         }
         // The group may delete more meanwhile.
         let missing = |fetched: &[StagedSegment]| {
-            let from = replica.log_start.get().max(first_held).next_multiple_of(size);
+            let from = replica.log_start.get().max(first_retained).next_multiple_of(size);
             from..fetched.last().map_or(end, StagedSegment::start)
         };
         let bytes = missing(&self.0).end.saturating_sub(missing(&self.0).start);

@@ -87,17 +87,17 @@ async fn check(
         // The reports are out of date now.
         return Ok(());
     }
-    let is_dispensable = reports.majority_holds(replica.log_start.needed_from());
+    let is_dispensable = reports.majority_retains(replica.log_start.needed_from());
     let stays = is_dispensable && reports.are_of_majority() && replica.missing_bytes() > spare_bytes;
     replica.log_start.stays_incomplete.store(stays, Ordering::Relaxed);
     if replica.missing_bytes() == 0 {
         backfill.discard(replica).await;
-    } else if reports.first_held() < reports.own.held.start {
+    } else if reports.first_retained() < reports.own.held.start {
         // New entries get the space first: the group may need this replica to commit them.
         let segments = &replica.segments;
         let leader_end = reports.of_leader().map_or(0, |leader| leader.written);
         let owed = leader_end.saturating_sub(segments.end()).next_multiple_of(segments.segment_bytes());
-        backfill.run(replica, reports.first_held(), spare_bytes.saturating_sub(owed)).await?;
+        backfill.run(replica, reports.first_retained(), spare_bytes.saturating_sub(owed)).await?;
     } else if reports.are_of_majority() {
         return Err(ReplicaError::NoMemberToBackfill {
             from: replica.log_start.needed_from(),
@@ -194,15 +194,15 @@ async fn mind_unread(replica: &RaftReplica, reports: &mut Reports, asked: bool) 
 
 fn give_up_what_no_member_has(replica: &RaftReplica, reports: &Reports) {
     let needed_from = replica.log_start.needed_from();
-    let first_held = reports.first_held();
-    let is_gone = first_held > needed_from && !reports.hold_any_of(needed_from..first_held);
+    let first_retained = reports.first_retained();
+    let is_gone = first_retained > needed_from && !reports.any_retains(needed_from..first_retained);
     if is_gone && reports.members > 0 && reports.are_of_all() && replica.has_served_version() {
         tracing::error!(
             from = needed_from,
-            to = first_held,
+            to = first_retained,
             "no member has this part of the log, and retention has not deleted it: its messages are gone, and the log starts behind it"
         );
-        replica.log_start.learn(first_held);
+        replica.log_start.learn(first_retained);
     }
 }
 

@@ -21,7 +21,7 @@ pub(in crate::raft) struct Report {
     pub(super) term: u64,
     /// The start of the group's log, as far as it knows.
     pub(super) start: u64,
-    /// The part of the log that it has.
+    /// The part of the log that it retains. The name is that of the JSON field.
     pub(super) held: Range<u64>,
     /// The end of its log, with the entries that are not committed.
     pub(super) written: u64,
@@ -202,18 +202,18 @@ impl Reports {
     }
 
     /// Whether a member has some of this part of the log.
-    pub(super) fn hold_any_of(&self, part: Range<u64>) -> bool {
+    pub(super) fn any_retains(&self, part: Range<u64>) -> bool {
         self.all().any(|report| report.held.start.max(part.start) < report.held.end.min(part.end))
     }
 
     /// Whether a majority of the voters has the log from this position on.
-    pub(super) fn majority_holds(&self, start: u64) -> bool {
+    pub(super) fn majority_retains(&self, start: u64) -> bool {
         let holders = self.of_voters.iter().filter(|report| report.held.start <= start);
         Quorum::of(self.voters).is_met_by(holders.count())
     }
 
-    /// The first position from which the members that have answered hold the log without a gap, up to this replica's own part.
-    pub(super) fn first_held(&self) -> u64 {
+    /// The first position from which the members that have answered retain the log without a gap, up to this replica's own part.
+    pub(super) fn first_retained(&self) -> u64 {
         self.first_without_gap(|report| report.held.end)
     }
 
@@ -223,7 +223,7 @@ impl Reports {
         self.of_learners.retain(|report| report.held.end >= position);
     }
 
-    /// Like [`Self::first_held`], with the entries that the members have not applied yet, as after their start.
+    /// Like [`Self::first_retained`], with the entries that the members have not applied yet, as after their start.
     pub(in crate::raft) fn first_written(&self) -> u64 {
         self.first_without_gap(|report| report.held.end.max(report.written))
     }
@@ -342,12 +342,12 @@ mod tests {
 
     #[test]
     fn a_replica_counts_only_on_copies_that_a_majority_of_others_has_stored() {
-        let held = |held| Report { held, ..HEALTHY };
+        let retaining = |held| Report { held, ..HEALTHY };
         for (others, stored) in [
-            (vec![HEALTHY, held(0..700)], 700),
+            (vec![HEALTHY, retaining(0..700)], 700),
             (vec![HEALTHY], 300),
-            (vec![held(0..1_001)], 1_000),
-            (vec![held(0..1_001), held(100..1_001)], 0),
+            (vec![retaining(0..1_001)], 1_000),
+            (vec![retaining(0..1_001), retaining(100..1_001)], 0),
         ] {
             assert_eq!(of_three(&[vec![blocked()], others].concat()).stored_by_others(300), stored);
         }
@@ -356,12 +356,12 @@ mod tests {
 
     #[test]
     fn a_follower_may_evict_only_what_its_disk_needs_and_the_other_voters_may_have() {
-        let held = |held| Report { held, ..HEALTHY };
+        let retaining = |held| Report { held, ..HEALTHY };
         for (reports, before) in [
             (vec![HEALTHY, blocked()], 200),
-            (vec![HEALTHY, blocked(), held(0..100)], 100),
-            (vec![HEALTHY, blocked(), held(100..1_000)], 0),
-            (vec![held(100..1_000), blocked()], 0),
+            (vec![HEALTHY, blocked(), retaining(0..100)], 100),
+            (vec![HEALTHY, blocked(), retaining(100..1_000)], 0),
+            (vec![retaining(100..1_000), blocked()], 0),
         ] {
             assert_eq!(of_three(&reports).eviction_of(1, &[0, 1, 2]), before, "{reports:?}");
         }
@@ -438,18 +438,24 @@ mod tests {
 
     #[test]
     fn a_restarted_member_counts_with_the_entries_that_it_has_not_applied() {
-        let held = |held| Report { held, ..HEALTHY };
-        let restarted = Report { written: 800, ..held(100..200) };
-        assert_eq!(of_three(&[held(500..900), restarted]).first_written(), 100);
-        let lagging = Report { written: 200, ..held(100..200) };
-        assert_eq!(of_three(&[held(500..900), lagging]).first_written(), 500);
+        let retaining = |held| Report { held, ..HEALTHY };
+        let restarted = Report { written: 800, ..retaining(100..200) };
+        assert_eq!(of_three(&[retaining(500..900), restarted]).first_written(), 100);
+        let lagging = Report { written: 200, ..retaining(100..200) };
+        assert_eq!(of_three(&[retaining(500..900), lagging]).first_written(), 500);
     }
 
     #[test]
     fn only_a_part_that_reaches_the_own_log_can_be_fetched() {
-        let held = |held| Report { held, ..HEALTHY };
-        assert_eq!(of_three(&[held(500..900), held(300..900), held(100..300)]).first_held(), 100);
-        assert_eq!(of_three(&[held(500..900), held(300..900), held(0..200)]).first_held(), 300);
+        let retaining = |held| Report { held, ..HEALTHY };
+        assert_eq!(
+            of_three(&[retaining(500..900), retaining(300..900), retaining(100..300)]).first_retained(),
+            100
+        );
+        assert_eq!(
+            of_three(&[retaining(500..900), retaining(300..900), retaining(0..200)]).first_retained(),
+            300
+        );
     }
 
     #[test]

@@ -129,7 +129,7 @@ impl RaftReplica {
         };
         let changes = if is_new {
             // A classic store has deleted its first segments without recording that.
-            vec![VersionTable::raise(version), LogStart::record(self.held().start)]
+            vec![VersionTable::raise(version), LogStart::record(self.retained().start)]
         } else {
             migrations::raise_version(self).await?
         };

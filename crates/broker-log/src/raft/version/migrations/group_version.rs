@@ -42,7 +42,7 @@ pub(in crate::raft) async fn raise_version(replica: &RaftReplica) -> Result<Vec<
 pub(in crate::raft) async fn settle_log_start(replica: Arc<RaftReplica>) {
     loop {
         let before = presumed_start(&replica);
-        let applied = replica.held().end;
+        let applied = replica.retained().end;
         replica.runtime.grid().sleep(PERIOD).await;
         if before.is_none() || !replica.log.status().borrow().ready {
             continue;
