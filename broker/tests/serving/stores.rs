@@ -179,7 +179,7 @@ async fn raft_stores_of_an_earlier_release_open_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn killed_stores_with_held_units_and_a_journal_open_whole() {
+async fn killed_stores_with_buffered_units_and_a_journal_open_whole() {
     let peers = format!("n0-127.0.0.1:{}", free_port());
     let notes = ["soon", "committed", "last", "last of all"];
     for (store, keys, is_of_group, format) in [

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use disk::{Disk, bak_path, read_whole, replace_file};
 
-use super::held::HeldUnits;
+use super::buffered::BufferedUnits;
 use crate::error::StoreError;
 
 /// "TRIQEND" and the version of the format; the log's position follows.
 const MAGIC: [u8; 8] = *b"TRIQEND2";
-/// The same with held units, whose length and bytes follow the position. A complete close leaves none.
-const MAGIC_HELD: [u8; 8] = *b"TRIQEND3";
+/// The same with buffered units, whose length and bytes follow the position. A complete close leaves none.
+const MAGIC_BUFFERED: [u8; 8] = *b"TRIQEND3";
 /// The same without a position.
 const MAGIC_OLD: [u8; 8] = *b"TRIQEND1";
 /// Queue id, first kept offset, end, and where the last message ends in the log.
@@ -42,7 +42,7 @@ pub(crate) struct QueueEnds {
     pub(crate) position: u64,
     pub(crate) queues: Vec<QueueEnd>,
     /// The newest units of queues whose files end earlier.
-    pub(crate) held: HeldUnits,
+    pub(crate) buffered: BufferedUnits,
     /// The checksum of the file.
     pub(crate) crc: u32,
 }
@@ -89,14 +89,14 @@ pub(crate) struct EncodedEnds {
 
 impl EncodedEnds {
     /// Topics follow one another, each with its queues: length and bytes of the name, count of queues, the queues.
-    pub(crate) fn new(position: u64, ends: &[QueueEnd], HeldUnits(held): &HeldUnits) -> Self {
-        let head_bytes = MAGIC.len() + 2 * 8 + held.len();
+    pub(crate) fn new(position: u64, ends: &[QueueEnd], BufferedUnits(buffered): &BufferedUnits) -> Self {
+        let head_bytes = MAGIC.len() + 2 * 8 + buffered.len();
         let mut bytes = Vec::with_capacity(head_bytes + ends.len() * (ENTRY_BYTES + 8) + CRC_BYTES);
-        bytes.extend_from_slice(if held.is_empty() { &MAGIC } else { &MAGIC_HELD });
+        bytes.extend_from_slice(if buffered.is_empty() { &MAGIC } else { &MAGIC_BUFFERED });
         bytes.extend_from_slice(&position.to_be_bytes());
-        if !held.is_empty() {
-            bytes.extend_from_slice(&(held.len() as u64).to_be_bytes());
-            bytes.extend_from_slice(held);
+        if !buffered.is_empty() {
+            bytes.extend_from_slice(&(buffered.len() as u64).to_be_bytes());
+            bytes.extend_from_slice(buffered);
         }
         for queues in ends.chunk_by(|left, right| left.topic == right.topic) {
             let topic = queues[0].topic.as_bytes();
@@ -123,13 +123,13 @@ fn decode(bytes: &[u8], wanted: Option<u32>) -> Option<QueueEnds> {
         return None;
     }
     let (magic, mut rest) = content.split_first_chunk()?;
-    let (position, held_bytes) = match *magic {
+    let (position, buffered_bytes) = match *magic {
         MAGIC_OLD => (0, 0),
         MAGIC => (take_long(&mut rest)?, 0),
-        MAGIC_HELD => (take_long(&mut rest)?, take_long(&mut rest)?),
+        MAGIC_BUFFERED => (take_long(&mut rest)?, take_long(&mut rest)?),
         _ => return None,
     };
-    let held = HeldUnits(rest.split_off(..usize::try_from(held_bytes).ok()?)?.to_vec());
+    let buffered = BufferedUnits(rest.split_off(..usize::try_from(buffered_bytes).ok()?)?.to_vec());
     let mut ends = Vec::with_capacity(rest.len() / ENTRY_BYTES);
     while !rest.is_empty() {
         let topic_len = take_word(&mut rest)? as usize;
@@ -142,7 +142,7 @@ fn decode(bytes: &[u8], wanted: Option<u32>) -> Option<QueueEnds> {
             ends.push(QueueEnd { topic: topic.clone(), queue_id, min, end, log_end });
         }
     }
-    Some(QueueEnds { position, queues: ends, held, crc })
+    Some(QueueEnds { position, queues: ends, buffered, crc })
 }
 
 pub(super) fn take_word(rest: &mut &[u8]) -> Option<u32> {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     fn store(file: &QueueEndsFile, ends: &[QueueEnd]) -> u32 {
-        let encoded = EncodedEnds::new(77, ends, &HeldUnits::default());
+        let encoded = EncodedEnds::new(77, ends, &BufferedUnits::default());
         file.store(&encoded).unwrap();
         encoded.crc
     }
@@ -196,7 +196,7 @@ mod tests {
     fn the_ends_of_an_older_version_are_read() {
         let disk = MemDisk::new();
         let file = QueueEndsFile::new(Arc::new(disk.clone()), Path::new("/"));
-        let EncodedEnds { bytes, .. } = EncodedEnds::new(77, &[end("A", 3)], &HeldUnits::default());
+        let EncodedEnds { bytes, .. } = EncodedEnds::new(77, &[end("A", 3)], &BufferedUnits::default());
         let mut old = [&MAGIC_OLD[..], &bytes[16..bytes.len() - CRC_BYTES]].concat();
         let crc = crc32fast::hash(&old);
         old.extend_from_slice(&crc.to_be_bytes());

@@ -14,9 +14,9 @@ use std::time::Instant;
 use disk::Disk;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
+use super::buffered::WRITTEN_TOGETHER;
 use super::files::QueueFiles;
 use super::filter_bitmaps::FilterBitmaps;
-use super::held::WRITTEN_TOGETHER;
 use super::open_files::OpenFiles;
 use super::restoring::Unseen;
 use super::tail::Tail;
@@ -41,8 +41,8 @@ pub struct ConsumeQueue {
     pub(super) has_leftovers: AtomicBool,
     /// The files lack units, or contradict the log.
     pub(super) is_damaged: AtomicBool,
-    /// A checkpoint may say that the files end earlier than they do by now, and hold the following units itself.
-    pub(super) was_held: AtomicBool,
+    /// A checkpoint may say that the files end earlier than they do by now, and buffer the following units itself.
+    pub(super) was_buffered: AtomicBool,
     pub(super) tail: RwLock<Tail>,
     /// The offset after the last visible message: `tail.end()` for readers without a lock.
     pub(super) max: AtomicU64,
@@ -89,7 +89,7 @@ impl ConsumeQueue {
             are_files_seen: AtomicBool::new(false),
             has_leftovers: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
-            was_held: AtomicBool::new(false),
+            was_buffered: AtomicBool::new(false),
             tail: RwLock::default(),
             max: AtomicU64::new(0),
             min: AtomicU64::new(0),
@@ -419,8 +419,8 @@ impl ConsumeQueue {
             min => min?,
         };
         self.min.fetch_max(min, Ordering::AcqRel);
-        // A start needs the file that the held units follow.
-        let needed = if self.was_held.load(Ordering::Acquire) { WRITTEN_TOGETHER as u64 } else { 0 };
+        // A start needs the file that the buffered units follow.
+        let needed = if self.was_buffered.load(Ordering::Acquire) { WRITTEN_TOGETHER as u64 } else { 0 };
         self.files()?.drop_before(min.saturating_sub(needed))
     }
 

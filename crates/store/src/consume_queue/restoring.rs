@@ -25,12 +25,18 @@ pub(super) struct Unseen {
 pub(crate) type AskLog<'a> = dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError> + 'a;
 
 impl ConsumeQueue {
-    /// The queue as it was at a checkpoint, which may have `held` its newest units. Its first files may be gone since if it
+    /// The queue as it was at a checkpoint, which may have `buffered` its newest units. Its first files may be gone since if it
     /// `is_trimmed`.
-    pub(super) fn restore(&self, known: &QueueEnd, held: Option<Tail>, may_be_torn: bool, is_trimmed: bool) {
+    pub(super) fn restore(
+        &self,
+        known: &QueueEnd,
+        buffered: Option<Tail>,
+        may_be_torn: bool,
+        is_trimmed: bool,
+    ) {
         let QueueEnd { min, end, log_end, .. } = *known;
-        self.was_held.store(held.is_some(), Ordering::Release);
-        let tail = held.unwrap_or_else(|| Tail::at(end, log_end));
+        self.was_buffered.store(buffered.is_some(), Ordering::Release);
+        let tail = buffered.unwrap_or_else(|| Tail::at(end, log_end));
         let first = if is_trimmed { tail.start } else { min };
         *self.unseen.lock() = Some(Unseen { first, end: tail.start, log_end: tail.log_end_before });
         self.has_leftovers.store(may_be_torn, Ordering::Release);

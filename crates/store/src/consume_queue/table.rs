@@ -12,8 +12,8 @@ use std::time::Instant;
 use disk::{Bug, Disk, DiskError, planted};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
+use super::buffered::BufferedUnits;
 use super::ends::QueueEnd;
-use super::held::HeldUnits;
 use super::open_files::OpenFiles;
 use super::queue::ConsumeQueue;
 use crate::config::StoreConfig;
@@ -138,7 +138,7 @@ impl QueueTable {
     /// messages since, and the queues their files. Returns whether a topic has lost its directory.
     pub(crate) fn restore(
         &self,
-        (ends, held): (&[QueueEnd], &HeldUnits),
+        (ends, buffered): (&[QueueEnd], &BufferedUnits),
         may_be_torn: bool,
         is_trimmed: bool,
         is_replica: bool,
@@ -147,16 +147,16 @@ impl QueueTable {
         self.disk.create_dir_all(&self.directory).map_err(failed)?;
         let entries = self.disk.list(&self.directory).map_err(failed)?;
         let mut found: HashSet<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
-        let (mut tails, mut number) = (held.tails(ends).peekable(), 0);
+        let (mut tails, mut number) = (buffered.tails(ends).peekable(), 0);
         let mut is_any_missing = false;
         let mut topics = self.topics.write();
         for of_topic in ends.chunk_by(|left, right| left.topic == right.topic) {
             let topic = &of_topic[0].topic;
             let mut restored = TopicQueues::new();
             for end in of_topic {
-                let held = tails.next_if(|(of, _)| *of == number).map(|(_, tail)| tail);
+                let buffered = tails.next_if(|(of, _)| *of == number).map(|(_, tail)| tail);
                 let queue = self.make(topic.clone(), end.queue_id);
-                queue.restore(end, held, may_be_torn, is_trimmed);
+                queue.restore(end, buffered, may_be_torn, is_trimmed);
                 restored.insert(end.queue_id, Arc::new(queue));
                 number += 1;
             }

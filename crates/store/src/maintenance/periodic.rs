@@ -21,7 +21,7 @@ use self::unread_risk::UnreadRisk;
 use super::moment::Moment;
 use super::retention::Shortage;
 use crate::commit_log::store_times::SetBacks;
-use crate::consume_queue::{ConsumeQueue, EncodedEnds, Holding, QueueEndsFile};
+use crate::consume_queue::{Buffering, ConsumeQueue, EncodedEnds, QueueEndsFile};
 use crate::error::{StoreError, unless_full};
 use crate::index::IndexMark;
 use crate::recovery::checkpoint::{Checkpoint, CheckpointFile};
@@ -177,20 +177,22 @@ impl Maintenance {
         }
         let (queues, ends) = moment.queues_without(without);
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let holding = match kind {
-            CheckpointKind::Running => Holding::of(&queues, &ends, self.state.config.checkpoint_queues, turn),
+        let buffering = match kind {
+            CheckpointKind::Running => {
+                Buffering::of(&queues, &ends, self.state.config.checkpoint_queues, turn)
+            }
             // A Java broker reads the files of a store that was closed, and nothing else.
-            CheckpointKind::CompleteClose => Holding::of(&queues, &ends, usize::MAX, turn),
-            CheckpointKind::ShortClose { .. } => Holding::of_all_short(&queues, &ends),
+            CheckpointKind::CompleteClose => Buffering::of(&queues, &ends, usize::MAX, turn),
+            CheckpointKind::ShortClose { .. } => Buffering::of_all_short(&queues, &ends),
         };
-        let ends = EncodedEnds::new(position, &ends, &holding.units);
+        let ends = EncodedEnds::new(position, &ends, &buffering.units);
         let mut next = Checkpoint {
             timestamp,
             position: Some(position),
             last_record,
             queues: ends.queues,
             queue_ends: ends.crc,
-            held_since: holding.oldest.map(|oldest| self.store_time(oldest).min(timestamp)),
+            buffered_since: buffering.oldest.map(|oldest| self.store_time(oldest).min(timestamp)),
             log_start,
             index: stored.index,
             is_of_group: self.state.is_of_group.load(Ordering::Acquire),
@@ -203,7 +205,7 @@ impl Maintenance {
             knows_light: self.state.light.is_searched,
             set_backs: SetBacks::new(self.state.set_backs.read().before(position)),
         };
-        for queue in &holding.written {
+        for queue in &buffering.written {
             if kind == CheckpointKind::Running && self.is_close_short() {
                 // The close waits for this checkpoint, and stores one itself.
                 return Ok(());

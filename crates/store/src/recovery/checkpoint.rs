@@ -35,9 +35,9 @@ const FLAG_OF_GROUP: u64 = 1;
 const FLAG_DAMAGED: u64 = 2;
 /// The flag of a store that was closed.
 const FLAG_CLOSED: u64 = 4;
-/// The flag of a checkpoint that holds units of queues. It comes with `FLAG_DAMAGED`: a version that does not know these units builds
+/// The flag of a checkpoint that buffers units of queues. It comes with `FLAG_DAMAGED`: a version that does not know these units builds
 /// the queues again.
-const FLAG_HOLDS_UNITS: u64 = 8;
+const FLAG_BUFFERS_UNITS: u64 = 8;
 /// The flag of a store that has light queues, or had some.
 const FLAG_HAS_LIGHT: u64 = 16;
 /// The flag of a log whose messages of light queues are all indexed. A release without light queues drops it.
@@ -58,8 +58,8 @@ pub(crate) struct Checkpoint {
     pub(crate) queues: u64,
     /// The checksum of the file that says where the queues ended.
     pub(crate) queue_ends: u32,
-    /// If that file holds units that the queues' files lack: the store time of the oldest of their messages.
-    pub(crate) held_since: Option<i64>,
+    /// If that file buffers units that the queues' files lack: the store time of the oldest of their messages.
+    pub(crate) buffered_since: Option<i64>,
     /// What the index had on the disk.
     pub(crate) index: IndexMark,
     /// Whether the log holds entries of a Raft group.
@@ -83,7 +83,7 @@ impl Checkpoint {
         let timestamp = self.timestamp.to_be_bytes();
         let position = self.position.unwrap_or_default();
         // physicMsgTimestamp, logicsMsgTimestamp, indexMsgTimestamp, masterFlushedOffset, confirmPhyOffset
-        let of_queues = self.held_since.map_or(timestamp, i64::to_be_bytes);
+        let of_queues = self.buffered_since.map_or(timestamp, i64::to_be_bytes);
         let java = [timestamp, of_queues, timestamp, [0; 8], position.to_be_bytes()].concat();
         bytes[..JAVA_BYTES].copy_from_slice(&java);
         if self.position.is_some() {
@@ -93,7 +93,7 @@ impl Checkpoint {
                 | flag(self.is_closed, FLAG_CLOSED)
                 | flag(self.has_light, FLAG_HAS_LIGHT)
                 | flag(self.knows_light, FLAG_KNOWS_LIGHT)
-                | flag(self.held_since.is_some(), FLAG_HOLDS_UNITS | FLAG_DAMAGED);
+                | flag(self.buffered_since.is_some(), FLAG_BUFFERS_UNITS | FLAG_DAMAGED);
             let set_backs: Vec<SetBack> = self.set_backs.before(position).collect();
             let mut mark = MARK_MAGIC.to_vec();
             let (queue_ends, count) = (u64::from(self.queue_ends), set_backs.len() as u64);
@@ -148,7 +148,7 @@ impl Checkpoint {
             let both = u128::from_be_bytes(*place);
             SetBack { position: (both >> 64) as u64, time: both as i64 }
         });
-        let holds_units = number(7) & FLAG_HOLDS_UNITS != 0;
+        let buffers_units = number(7) & FLAG_BUFFERS_UNITS != 0;
         Some(Self {
             timestamp,
             position: Some(number(0)),
@@ -156,14 +156,14 @@ impl Checkpoint {
             log_start: number(2),
             queues: number(3),
             queue_ends: number(4) as u32,
-            held_since: holds_units.then_some(of_queues),
+            buffered_since: buffers_units.then_some(of_queues),
             index: IndexMark {
                 sealed_crc: (number(5) >> 32) as u32,
                 run_len: number(6),
                 run_crc: number(5) as u32,
             },
             is_of_group: number(7) & FLAG_OF_GROUP != 0,
-            is_damaged: number(7) & FLAG_DAMAGED != 0 && !holds_units,
+            is_damaged: number(7) & FLAG_DAMAGED != 0 && !buffers_units,
             is_closed: number(7) & FLAG_CLOSED != 0,
             has_light: number(7) & FLAG_HAS_LIGHT != 0,
             knows_light: number(7) & FLAG_KNOWS_LIGHT != 0,
@@ -225,7 +225,7 @@ mod tests {
             log_start: 4096,
             queues: 3,
             queue_ends: 77,
-            held_since: None,
+            buffered_since: None,
             index: IndexMark { sealed_crc: 1, run_len: 2, run_crc: 3 },
             is_of_group: true,
             is_damaged: false,
@@ -256,10 +256,10 @@ mod tests {
     }
 
     #[test]
-    fn a_java_broker_begins_before_the_units_that_a_checkpoint_holds() {
-        let holding = Checkpoint { held_since: Some(1_600_000_000_000), ..ours() };
-        let mut bytes = holding.encode();
-        assert_eq!(Checkpoint::decode(&bytes), Some(holding));
+    fn a_java_broker_begins_before_the_units_that_a_checkpoint_buffers() {
+        let buffering = Checkpoint { buffered_since: Some(1_600_000_000_000), ..ours() };
+        let mut bytes = buffering.encode();
+        assert_eq!(Checkpoint::decode(&bytes), Some(buffering));
         bytes[MARK_AT..].fill(0);
         assert_eq!(Checkpoint::decode(&bytes).unwrap().timestamp, 1_600_000_000_000);
     }

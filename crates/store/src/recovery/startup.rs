@@ -16,7 +16,7 @@ use crate::commit_log::dispatch::DispatchBatch;
 use crate::commit_log::store_times::ADJUSTED_MS;
 use crate::commit_log::{HEAD_BYTES, LogReader, Record, SPACER, UNWRITTEN_MAX, end_of, lacks_a_write};
 use crate::consume_queue::{
-    ConsumeQueue, ConsumeQueueUnit, Continuity, HeldUnits, QueueEnd, QueueEnds, QueueTable,
+    BufferedUnits, ConsumeQueue, ConsumeQueueUnit, Continuity, QueueEnd, QueueEnds, QueueTable,
 };
 use crate::error::{StoreError, unless_full};
 use crate::state::{LogEnd, StoreState};
@@ -58,7 +58,7 @@ pub(crate) struct Known<'a> {
     /// Where the queues ended at the checkpoint.
     pub(crate) ends: Option<Vec<QueueEnd>>,
     /// The units that the checkpoint holds.
-    pub(crate) held: HeldUnits,
+    pub(crate) buffered: BufferedUnits,
     /// The newest known ends, which are less certain: a Java broker may have worked on the store since.
     pub(crate) newest: QueueEnds,
     /// Whether this store writes the log itself.
@@ -85,7 +85,7 @@ pub(crate) fn find_queues(
         return Ok(Found { start, lost: known.ends.unwrap_or(newest) });
     };
     let is_trimmed = checkpoint.log_start != segments.start();
-    let is_any_missing = queues.restore((ends, &known.held), is_crash, is_trimmed, !is_writer)?;
+    let is_any_missing = queues.restore((ends, &known.buffered), is_crash, is_trimmed, !is_writer)?;
     let start = Start { end, is_exact: true, durable: end.position.max(known.newest.position) };
     // The queues have dropped the units of files that were missing at an earlier start, and are back.
     let has_grown = segments.start() < segments.segment_start(checkpoint.log_start);

@@ -93,15 +93,15 @@ impl MessageStore {
         let queue_ends = QueueEndsFile::new(disk.clone(), &config.root);
         let queues = QueueTable::new(disk.clone(), &config);
         let mut newest = queue_ends.load(None)?;
-        let (ends, held) = match &mut newest {
+        let (ends, buffered) = match &mut newest {
             _ if checkpoint.position.is_none() => None,
             Some(newest) if newest.crc == checkpoint.queue_ends => {
-                Some((newest.queues.clone(), std::mem::take(&mut newest.held)))
+                Some((newest.queues.clone(), std::mem::take(&mut newest.buffered)))
             }
-            _ => queue_ends.load(Some(checkpoint.queue_ends))?.map(|ends| (ends.queues, ends.held)),
+            _ => queue_ends.load(Some(checkpoint.queue_ends))?.map(|ends| (ends.queues, ends.buffered)),
         }
         .unzip();
-        let (newest, held) = (newest.unwrap_or_default(), held.unwrap_or_default());
+        let (newest, buffered) = (newest.unwrap_or_default(), buffered.unwrap_or_default());
         let ends_position =
             checkpoint.position.map_or(newest.position, |position| position.min(newest.position));
         let checkpoint_ends = ends.as_ref().filter(|_| !is_writer && !checkpoint.is_damaged).cloned();
@@ -118,7 +118,7 @@ impl MessageStore {
             segments: &segments,
             checkpoint: &checkpoint,
             ends,
-            held,
+            buffered,
             newest,
             is_writer,
             is_crash,

@@ -16,7 +16,7 @@ type Kept = BTreeMap<(u32, u64), Vec<u8>>;
 
 /// With every second seed the checkpoints hold the units of two queues of three.
 fn rig_of(flush: FlushDiskType, seed: u64) -> Rig {
-    if seed.is_multiple_of(2) { Rig::new(flush) } else { Rig::holding_units(flush) }
+    if seed.is_multiple_of(2) { Rig::new(flush) } else { Rig::buffering_units(flush) }
 }
 
 /// Puts a few messages of varied sizes and collects the acknowledged ones; the disk may fail meanwhile.

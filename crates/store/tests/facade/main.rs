@@ -1,12 +1,12 @@
 //! The store through its facade, on a disk that forgets and fails: what is promised, kept.
 
 mod appending;
+mod buffered_units;
 mod cold_reads;
 mod crashing;
 mod damaged_files;
 mod failing_disk;
 mod full_disk;
-mod held_units;
 mod key_scopes;
 mod key_windows;
 mod light_queues;

@@ -370,7 +370,7 @@ pub fn apply_entries(segments: &Segments, store: &MessageStore, queue_ids: &[u32
 
 #[test]
 fn a_replica_stores_a_checkpoint_although_entries_are_applied_while_it_syncs_its_log() {
-    let rig = Rig::holding_units(FlushDiskType::Async);
+    let rig = Rig::buffering_units(FlushDiskType::Async);
     let segments = raft_log(&rig);
     let store = open_on(&rig, &segments);
     let synced = apply_entries(&segments, &store, &[0, 0, 1, 2], 3);
@@ -384,8 +384,8 @@ fn a_replica_stores_a_checkpoint_although_entries_are_applied_while_it_syncs_its
 }
 
 #[test]
-fn a_replica_that_has_lost_the_held_units_builds_its_queues_again() {
-    let rig = Rig::holding_units(FlushDiskType::Async);
+fn a_replica_that_has_lost_the_buffered_units_builds_its_queues_again() {
+    let rig = Rig::buffering_units(FlushDiskType::Async);
     let segments = raft_log(&rig);
     let store = open_on(&rig, &segments);
     let end = apply_entries(&segments, &store, &[0, 0, 1, 2], 3);

@@ -79,7 +79,7 @@ impl Rig {
     }
 
     /// A store whose checkpoints write out one queue, and hold the units of the others.
-    pub fn holding_units(flush: FlushDiskType) -> Self {
+    pub fn buffering_units(flush: FlushDiskType) -> Self {
         Self::with(StoreConfig { checkpoint_queues: 1, ..Self::new(flush).config.clone() })
     }
 

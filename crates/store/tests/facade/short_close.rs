@@ -21,7 +21,7 @@ struct Replica {
 impl Replica {
     /// Each queue has two messages, which are in its files if `is_written`, and one more that is only in memory.
     fn with(queues: u32, is_written: bool) -> Self {
-        let rig = Rig::holding_units(FlushDiskType::Async);
+        let rig = Rig::buffering_units(FlushDiskType::Async);
         let segments = raft_log(&rig);
         let store = open_on(&rig, &segments);
         let replica = Self { rig, segments, store, queues };
@@ -74,7 +74,7 @@ impl Replica {
         }
     }
 
-    fn holds_units(&self) -> bool {
+    fn buffers_units(&self) -> bool {
         let ends = disk::read_whole(&self.rig.disk, "/raft/queueends".as_ref());
         ends.unwrap().unwrap().starts_with(b"TRIQEND3")
     }
@@ -98,7 +98,7 @@ fn the_start_after_a_short_close_reads_no_log_and_sees_no_crash() {
     for is_written in [false, true] {
         let replica = Replica::with(MANY, is_written);
         replica.close();
-        assert!(replica.holds_units());
+        assert!(replica.buffers_units());
         replica.rig.disk.crash();
         let (replica, found) = replica.reopen();
         assert_eq!((found, replica.is_after_crash()), (replica.store.applied(), false));
@@ -110,7 +110,7 @@ fn the_start_after_a_short_close_reads_no_log_and_sees_no_crash() {
 fn a_close_with_few_queues_is_complete() {
     let replica = Replica::with(16, false);
     replica.close();
-    assert!(!replica.holds_units());
+    assert!(!replica.buffers_units());
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_short_close_does_not_wait_for_retention_and_the_next_run_completes_it() {
 
 /// Each queue has one message, which a consumer has seen before it was synced.
 fn classic(queues: u32) -> Rig {
-    let rig = Rig::holding_units(FlushDiskType::Async);
+    let rig = Rig::buffering_units(FlushDiskType::Async);
     (0..queues).for_each(|queue_id| _ = rig.send("T", queue_id, b"first"));
     (0..queues).for_each(|queue_id| assert_eq!(rig.drain("T", queue_id).len(), 1));
     rig

@@ -249,7 +249,7 @@ impl Scenario {
     /// The keys of all brokers, beside those that depend on the kind of cluster.
     pub(super) fn keys(&self) -> Keys {
         let expiry = self.expires.then(|| ("fileReservedTime", "0".to_owned()));
-        let held = self.holds_units.then(|| ("flushConsumeQueuesPerCheckpoint", "1".to_owned()));
+        let buffered = self.holds_units.then(|| ("flushConsumeQueuesPerCheckpoint", "1".to_owned()));
         let flush = self.is_async.then(|| ("flushDiskType", "ASYNC_FLUSH".to_owned()));
         let journals = self.has_journals.then(|| ("tableJournalMinBytes", "0".to_owned()));
         let of_workload = match self.workload {
@@ -261,7 +261,7 @@ impl Scenario {
         let aged = aged.or_else(|| self.has_backlog.then(aging::prompt_deletion)).into_iter().flatten();
         let wait =
             deployment::wait_key(Dice::new(self.seed).fork("filter wait")).filter(|_| self.has_deployment);
-        let keys = expiry.into_iter().chain(aged).chain(held).chain(journals).chain(flush);
+        let keys = expiry.into_iter().chain(aged).chain(buffered).chain(journals).chain(flush);
         keys.chain(wait).chain(of_workload).collect()
     }
 }

@@ -1,8 +1,8 @@
-//! Units that a checkpoint holds itself, because their queues' files do not have them yet.
+//! Units that a checkpoint buffers itself, because their queues' files do not have them yet.
 //!
 //! Writing a queue's file costs three system calls and a page of the disk, however few units it gets. With thousands of queues a
 //! checkpoint therefore writes out only the longest ones, and stores the units of the others with the queues' ends
-//! (docs/adr/0033). Always true: the held units of a queue stand for messages, and are the last ones before its end at the checkpoint.
+//! (docs/adr/0033). Always true: the buffered units of a queue stand for messages, and are the last ones before its end at the checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,33 +15,33 @@ use super::unit::ConsumeQueueUnit;
 
 /// A queue with so many units in memory is written out, whatever the number of queues.
 pub(crate) const WRITTEN_TOGETHER: usize = 512;
-/// Each checkpoint writes out at least one in so many queues that have units in memory, so that an idle store soon holds none.
+/// Each checkpoint writes out at least one in so many queues that have units in memory, so that an idle store soon buffers none.
 const WRITTEN_PART: usize = 32;
-/// Each queue is written out once in so many checkpoints, however short it is: no unit is held until its message expires.
+/// Each queue is written out once in so many checkpoints, however short it is: no unit is buffered until its message expires.
 const TURNS: usize = 256;
-/// A checkpoint holds at most so many units (some 50 MiB of memory), or so many for each queue if that is more.
-const HELD_MAX: usize = 2 << 20;
-const HELD_A_QUEUE: usize = 8;
+/// A checkpoint buffers at most so many units (some 50 MiB of memory), or so many for each queue if that is more.
+const BUFFERED_MAX: usize = 2 << 20;
+const BUFFERED_A_QUEUE: usize = 8;
 
-/// The held units of all queues, encoded. Each queue has, as LEB128 numbers: its distance from the one before in the list of ends, the
+/// The buffered units of all queues, encoded. Each queue has, as LEB128 numbers: its distance from the one before in the list of ends, the
 /// count of its units, and where the message before them ends in the log. Each unit has its distance from the message before, its size,
 /// and its tags code.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct HeldUnits(pub(super) Vec<u8>);
+pub(crate) struct BufferedUnits(pub(super) Vec<u8>);
 
 /// What a checkpoint does with the units in memory.
 #[derive(Debug, Default)]
-pub(crate) struct Holding {
-    /// The units that it holds.
-    pub(crate) units: HeldUnits,
+pub(crate) struct Buffering {
+    /// The units that it buffers.
+    pub(crate) units: BufferedUnits,
     /// The position of the oldest message among them.
     pub(crate) oldest: Option<u64>,
     /// The queues that it has to write out.
     pub(crate) written: Vec<Arc<ConsumeQueue>>,
 }
 
-impl Holding {
-    /// Holds the units of all queues but the longest, and those whose `turn` it is. `ends` says where `queues` end, and `written_min`
+impl Buffering {
+    /// Buffers the units of all queues but the longest, and those whose `turn` it is. `ends` says where `queues` end, and `written_min`
     /// how many are written out at least.
     pub(crate) fn of(
         queues: &[Arc<ConsumeQueue>],
@@ -56,7 +56,7 @@ impl Holding {
         Self::of_chosen(queues, ends, choose(&lengths, written_min).map(or_in_turn))
     }
 
-    /// Holds the units of every queue that has fewer than `WRITTEN_TOGETHER` in memory.
+    /// Buffers the units of every queue that has fewer than `WRITTEN_TOGETHER` in memory.
     pub(crate) fn of_all_short(queues: &[Arc<ConsumeQueue>], ends: &[QueueEnd]) -> Self {
         let lengths = queues.iter().map(|queue| queue.unwritten()).enumerate();
         let waiting = lengths.filter(|(_, length)| *length > 0);
@@ -69,19 +69,20 @@ impl Holding {
         ends: &[QueueEnd],
         chosen: impl Iterator<Item = (usize, bool)>,
     ) -> Self {
-        let (mut holding, mut before) = (Self::default(), 0);
+        let (mut buffering, mut before) = (Self::default(), 0);
         for (number, is_written) in chosen {
             let (queue, end) = (&queues[number], &ends[number]);
-            let held = if is_written { None } else { queue.hold(end, number - before, &mut holding.units.0) };
-            match held {
+            let buffered =
+                if is_written { None } else { queue.buffer(end, number - before, &mut buffering.units.0) };
+            match buffered {
                 Some(first) => {
-                    holding.oldest = Some(holding.oldest.map_or(first, |oldest| oldest.min(first)));
+                    buffering.oldest = Some(buffering.oldest.map_or(first, |oldest| oldest.min(first)));
                     before = number;
                 }
-                None => holding.written.push(Arc::clone(queue)),
+                None => buffering.written.push(Arc::clone(queue)),
             }
         }
-        holding
+        buffering
     }
 }
 
@@ -94,7 +95,7 @@ fn choose(lengths: &[usize], written_min: usize) -> impl Iterator<Item = (usize,
     let waiting: usize = counts.iter().sum();
     let units: usize = lengths.iter().filter(is_short).sum();
     let mut queues_left = written_min.max(waiting / WRITTEN_PART);
-    let mut units_left = units.saturating_sub(HELD_MAX.max(waiting * HELD_A_QUEUE));
+    let mut units_left = units.saturating_sub(BUFFERED_MAX.max(waiting * BUFFERED_A_QUEUE));
     for (length, count) in counts.iter_mut().enumerate().skip(1).rev() {
         *count = queues_left.max(units_left.div_ceil(length)).min(*count);
         queues_left = queues_left.saturating_sub(*count);
@@ -111,7 +112,7 @@ fn choose(lengths: &[usize], written_min: usize) -> impl Iterator<Item = (usize,
 impl ConsumeQueue {
     /// Encodes the units in memory up to `end`, and returns the position of the first message. Returns `None`, and adds nothing, where
     /// a start could not put them behind the queue's files.
-    fn hold(&self, end: &QueueEnd, distance: usize, out: &mut Vec<u8>) -> Option<u64> {
+    fn buffer(&self, end: &QueueEnd, distance: usize, out: &mut Vec<u8>) -> Option<u64> {
         let tail = self.tail.read();
         let count = usize::try_from(end.end.checked_sub(tail.start)?).ok()?;
         let last = tail.units.get(count.checked_sub(1)?)?;
@@ -133,13 +134,13 @@ impl ConsumeQueue {
             [gap, u64::from(unit.bytes), tags].into_iter().for_each(|number| put(out, number));
             before = unit.end();
         }
-        self.was_held.store(true, Ordering::Release);
+        self.was_buffered.store(true, Ordering::Release);
         tail.units.front().map(|unit| unit.physical_offset)
     }
 }
 
-impl HeldUnits {
-    /// The tails of the queues that have held units, each with the queue's place in `ends`. Stops at bytes that do not fit to `ends`.
+impl BufferedUnits {
+    /// The tails of the queues that have buffered units, each with the queue's place in `ends`. Stops at bytes that do not fit to `ends`.
     pub(super) fn tails<'a>(&'a self, ends: &'a [QueueEnd]) -> impl Iterator<Item = (usize, Tail)> + 'a {
         let (mut rest, mut number) = (&self.0[..], 0_usize);
         std::iter::from_fn(move || {
@@ -206,17 +207,17 @@ mod tests {
     }
 
     #[test]
-    fn the_held_units_have_a_limit() {
+    fn the_buffered_units_have_a_limit() {
         for (queues, length) in [(10_000, 500), (80_000, 40), (800_000, 20)] {
-            let held = (queues - written(&vec![length; queues], 1).len()) * length;
-            let limit = HELD_MAX.max(queues * HELD_A_QUEUE);
-            assert!(held <= limit && held + length > limit, "{held} units of {queues} queues");
+            let buffered = (queues - written(&vec![length; queues], 1).len()) * length;
+            let limit = BUFFERED_MAX.max(queues * BUFFERED_A_QUEUE);
+            assert!(buffered <= limit && buffered + length > limit, "{buffered} units of {queues} queues");
         }
     }
 
     proptest! {
         #[test]
-        fn a_start_finds_the_units_that_were_held(
+        fn a_start_finds_the_units_that_were_buffered(
             sizes in prop::collection::vec(prop::collection::vec((0..1u64 << 40, 1..1u32 << 24, any::<i64>()), 0..5), 0..8),
         ) {
             let mut queues = Vec::new();
@@ -230,11 +231,11 @@ mod tests {
                 queues.push(Arc::new(queue));
             }
             let ends: Vec<QueueEnd> = queues.iter().map(|queue| queue.known_end()).collect();
-            let holding = Holding::of(&queues, &ends, 0, 1);
-            let found: Vec<_> = holding.units.tails(&ends).map(|(number, tail)| (number, tail.units)).collect();
+            let buffering = Buffering::of(&queues, &ends, 0, 1);
+            let found: Vec<_> = buffering.units.tails(&ends).map(|(number, tail)| (number, tail.units)).collect();
             let all = queues.iter().map(|queue| queue.tail.read().units.clone()).enumerate();
             prop_assert_eq!(found, all.filter(|(_, units)| !units.is_empty()).collect::<Vec<_>>());
-            prop_assert!(holding.written.is_empty());
+            prop_assert!(buffering.written.is_empty());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A checkpoint holds the newest units of most queues itself. No start, and no other broker, misses one of them.
+//! A checkpoint buffers the newest units of most queues itself. No start, and no other broker, misses one of them.
 
 use std::sync::atomic::Ordering;
 
@@ -25,8 +25,8 @@ fn with_files(rig: &Rig) -> Vec<u32> {
     (0..QUEUES).filter(|queue_id| exists(&rig.disk, &format!("/store/consumequeue/T/{queue_id}"))).collect()
 }
 
-fn holding() -> Rig {
-    let rig = Rig::holding_units(FlushDiskType::Sync);
+fn buffering() -> Rig {
+    let rig = Rig::buffering_units(FlushDiskType::Sync);
     send_round(&rig, 3);
     rig.store().checkpoint().unwrap();
     assert_eq!(with_files(&rig), [0]);
@@ -35,7 +35,7 @@ fn holding() -> Rig {
 
 #[test]
 fn a_start_finds_the_units_in_the_checkpoint_and_not_in_the_log() {
-    let mut rig = holding();
+    let mut rig = buffering();
     let before = messages(&rig);
     let unit = rig.store().queue("T", 5).unwrap().unit(2).unwrap().unwrap();
     // A start that read the log would take this message for one of queue 4.
@@ -49,7 +49,7 @@ fn a_start_finds_the_units_in_the_checkpoint_and_not_in_the_log() {
 
 #[test]
 fn each_checkpoint_of_an_idle_store_writes_more_queues_and_a_close_writes_all() {
-    let mut rig = holding();
+    let mut rig = buffering();
     let before = messages(&rig);
     rig.store().checkpoint().unwrap();
     assert_eq!(with_files(&rig).len(), 2);
@@ -60,7 +60,7 @@ fn each_checkpoint_of_an_idle_store_writes_more_queues_and_a_close_writes_all() 
 
 #[test]
 fn a_short_queue_is_written_out_although_another_one_is_always_longer() {
-    let rig = holding();
+    let rig = buffering();
     for _ in 0..256 {
         (0..4).for_each(|_| _ = rig.send("T", 0, b"busy"));
         rig.store().checkpoint().unwrap();
@@ -69,10 +69,10 @@ fn a_short_queue_is_written_out_although_another_one_is_always_longer() {
 }
 
 #[test]
-fn a_store_that_has_lost_the_held_units_reads_them_from_the_log() {
+fn a_store_that_has_lost_the_buffered_units_reads_them_from_the_log() {
     let ends = ["queueends", "queueends.bak"];
     for lost in [&ends[..], &["checkpoint", "checkpoint.bak"], &["queueends"], &["checkpoint"]] {
-        let mut rig = holding();
+        let mut rig = buffering();
         for _ in 0..5 {
             send_round(&rig, 7);
             rig.store().checkpoint().unwrap();
@@ -87,8 +87,8 @@ fn a_store_that_has_lost_the_held_units_reads_them_from_the_log() {
 
 /// A Java broker reads the log from the time that the checkpoint has for the queues.
 #[test]
-fn the_time_for_a_java_broker_is_that_of_the_oldest_held_unit() {
-    let rig = holding();
+fn the_time_for_a_java_broker_is_that_of_the_oldest_buffered_unit() {
+    let rig = buffering();
     let first_ms = rig.clock.0.fetch_add(HOUR, Ordering::Relaxed);
     send_round(&rig, 1);
     rig.store().checkpoint().unwrap();
@@ -98,9 +98,9 @@ fn the_time_for_a_java_broker_is_that_of_the_oldest_held_unit() {
 }
 
 #[test]
-fn queues_go_on_at_their_ends_when_the_messages_of_their_held_units_have_expired() {
+fn queues_go_on_at_their_ends_when_the_messages_of_their_buffered_units_have_expired() {
     for steps in 0..60 {
-        let mut rig = holding();
+        let mut rig = buffering();
         for _ in 0..8 {
             send_round(&rig, 7);
             rig.store().checkpoint().unwrap();
@@ -125,8 +125,8 @@ fn queues_go_on_at_their_ends_when_the_messages_of_their_held_units_have_expired
 }
 
 #[test]
-fn the_held_units_of_deleted_topics_do_not_come_back() {
-    let mut rig = holding();
+fn the_buffered_units_of_deleted_topics_do_not_come_back() {
+    let mut rig = buffering();
     for topic in ["U", "V"] {
         rig.send(topic, 0, b"old");
     }
