@@ -28,16 +28,16 @@ pub struct Difference {
     pub gained: Vec<MessageQueue>,
 }
 
-/// Compares the queues held of `topic` with those wanted.
+/// Compares the assigned queues of `topic` with those wanted.
 pub fn difference<T>(
     topic: &str,
-    held: &BTreeMap<MessageQueue, T>,
+    assignment: &BTreeMap<MessageQueue, T>,
     wanted: &BTreeSet<MessageQueue>,
 ) -> Difference {
-    let of_topic = held.keys().filter(|queue| queue.topic == topic);
+    let of_topic = assignment.keys().filter(|queue| queue.topic == topic);
     Difference {
         lost: of_topic.filter(|queue| !wanted.contains(queue)).cloned().collect(),
-        gained: wanted.iter().filter(|queue| !held.contains_key(queue)).cloned().collect(),
+        gained: wanted.iter().filter(|queue| !assignment.contains_key(queue)).cloned().collect(),
     }
 }
 
@@ -100,12 +100,12 @@ mod tests {
 
     #[test]
     fn a_difference_touches_only_its_topic() {
-        let mut held: BTreeMap<MessageQueue, ()> = BTreeMap::new();
-        held.insert(MessageQueue::new("T", "broker-a", 0), ());
-        held.insert(MessageQueue::new("T", "broker-a", 1), ());
-        held.insert(MessageQueue::new("U", "broker-a", 0), ());
+        let mut assignment: BTreeMap<MessageQueue, ()> = BTreeMap::new();
+        assignment.insert(MessageQueue::new("T", "broker-a", 0), ());
+        assignment.insert(MessageQueue::new("T", "broker-a", 1), ());
+        assignment.insert(MessageQueue::new("U", "broker-a", 0), ());
         let wanted: BTreeSet<_> = [1, 2].map(|id| MessageQueue::new("T", "broker-a", id)).into();
-        let found = difference("T", &held, &wanted);
+        let found = difference("T", &assignment, &wanted);
         assert_eq!(found.lost, [MessageQueue::new("T", "broker-a", 0)]);
         assert_eq!(found.gained, [MessageQueue::new("T", "broker-a", 2)]);
     }

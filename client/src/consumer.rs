@@ -73,7 +73,7 @@ pub(crate) struct Consumer {
     pub(crate) listener: Option<Listener>,
     pub(crate) subscriptions: RwLock<BTreeMap<String, SubscriptionData>>,
     pub(crate) offsets: Mutex<OffsetTable>,
-    pub(crate) held: Mutex<BTreeMap<MessageQueue, Arc<Assigned>>>,
+    pub(crate) assignment: Mutex<BTreeMap<MessageQueue, Arc<Assigned>>>,
     pub(crate) ready: Ready,
     pub(crate) failures: Failures,
     pub(crate) rebalance_soon: Notify,
@@ -156,7 +156,7 @@ impl Consumer {
             listener,
             subscriptions: RwLock::new(subscriptions),
             offsets: Mutex::new(offsets),
-            held: Mutex::default(),
+            assignment: Mutex::default(),
             ready: Ready::default(),
             failures: Failures::default(),
             rebalance_soon: Notify::new(),
@@ -182,8 +182,8 @@ impl Consumer {
         let mut loops = std::mem::take(&mut *self.loops.lock());
         loops.shutdown().await;
         self.ready.close();
-        let held: Vec<_> = self.held.lock().values().cloned().collect();
-        held.iter().for_each(|assigned| assigned.work.notify_one());
+        let assignment: Vec<_> = self.assignment.lock().values().cloned().collect();
+        assignment.iter().for_each(|assigned| assigned.work.notify_one());
         let mut workers = std::mem::take(&mut *self.workers.lock());
         let finished = async { while workers.join_next().await.is_some() {} };
         if tokio::time::timeout(FINISH_MAX, finished).await.is_err() {
@@ -191,7 +191,7 @@ impl Consumer {
             workers.shutdown().await;
         }
         self.persist(true).await;
-        self.held.lock().clear();
+        self.assignment.lock().clear();
         self.core.leave_consumer(self.group());
         self.core.unregister(None, Some(self.group())).await;
     }
@@ -338,7 +338,7 @@ impl Consumer {
     /// Sets these queues to other offsets.
     pub(crate) fn reset(self: &Arc<Self>, offsets: &BTreeMap<MessageQueue, u64>) {
         for (queue, offset) in offsets {
-            let assigned = self.held.lock().get(queue).cloned();
+            let assigned = self.assignment.lock().get(queue).cloned();
             if let Some(assigned) = assigned {
                 assigned.reset(*offset);
                 self.offsets.lock().reset(queue, *offset);
@@ -444,8 +444,8 @@ impl Consumer {
     /// The consumer's state, for tools.
     pub(crate) fn running_info(&self) -> ConsumerRunningInfo {
         let now = self.core.runtime.now();
-        let held: Vec<_> = self.held.lock().values().cloned().collect();
-        let mq_table = held.iter().map(|assigned| {
+        let assignment: Vec<_> = self.assignment.lock().values().cloned().collect();
+        let mq_table = assignment.iter().map(|assigned| {
             let committed = self.offsets.lock().get(&assigned.queue);
             ((*assigned.queue).clone(), assigned.info(committed, now))
         });

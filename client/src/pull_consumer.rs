@@ -183,8 +183,8 @@ impl PullConsumer {
 
     fn advance_to_polled(&self) {
         self.finish_polled();
-        let held: Vec<_> = self.consumer.held.lock().values().cloned().collect();
-        for assigned in held {
+        let assignment: Vec<_> = self.consumer.assignment.lock().values().cloned().collect();
+        for assigned in assignment {
             // Messages in the cache were not polled yet.
             let state = assigned.state.lock();
             if let Some(offset) = state.process.commit_offset() {
@@ -196,11 +196,11 @@ impl PullConsumer {
     /// Assigns exactly these queues, each from the group's offset on. Commit first, or the last poll of a dropped queue comes again.
     pub async fn assign(&self, queues: impl IntoIterator<Item = MessageQueue>) -> Result<(), ClientError> {
         let wanted: BTreeSet<_> = queues.into_iter().collect();
-        let held: BTreeSet<_> = self.consumer.held.lock().keys().cloned().collect();
-        for queue in held.difference(&wanted) {
+        let assignment: BTreeSet<_> = self.consumer.assignment.lock().keys().cloned().collect();
+        for queue in assignment.difference(&wanted) {
             rebalance::give_up(&self.consumer, queue).await;
         }
-        for queue in wanted.difference(&held) {
+        for queue in wanted.difference(&assignment) {
             // The brokers of the route must have a heartbeat before the first pull.
             self.consumer.core.routes.route(&queue.topic).await?;
             rebalance::take(&self.consumer, queue, None).await?;
@@ -210,7 +210,7 @@ impl PullConsumer {
 
     /// Goes on at `offset` of an assigned queue, and commits that offset. Earlier polls of the queue no longer count.
     pub fn seek(&self, queue: &MessageQueue, offset: u64) -> Result<(), ClientError> {
-        if !self.consumer.held.lock().contains_key(queue) {
+        if !self.consumer.assignment.lock().contains_key(queue) {
             return Err(ClientError::NotAssigned {
                 topic: queue.topic.clone(),
                 broker: queue.broker_name.clone(),
@@ -223,7 +223,7 @@ impl PullConsumer {
 
     /// The assigned queues.
     pub fn assignment(&self) -> Vec<MessageQueue> {
-        self.consumer.held.lock().keys().cloned().collect()
+        self.consumer.assignment.lock().keys().cloned().collect()
     }
 
     /// All queues of a topic.

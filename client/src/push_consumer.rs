@@ -73,7 +73,7 @@ impl PushConsumer {
 
     /// The assigned queues, those of the retry topic included.
     pub fn queues(&self) -> Vec<MessageQueue> {
-        self.consumer.held.lock().keys().cloned().collect()
+        self.consumer.assignment.lock().keys().cloned().collect()
     }
 
     /// The consumer's offset in a queue, as far as it is known.

@@ -66,7 +66,7 @@ pub enum NameTaken {
     #[error(
         "the master at {address} runs under this name. Set another brokerName, or brokerRole=SLAVE with a brokerId above 0"
     )]
-    Held { address: String },
+    MasterRuns { address: String },
     #[error(
         "a Raft group, or a master with a higher state version, runs under this name. Set another brokerName"
     )]

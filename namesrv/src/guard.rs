@@ -95,7 +95,7 @@ impl Guard {
         let name = request.command.ext_fields.get(ACCESS_KEY).ok_or(AuthError::NoUser)?;
         // This request arrived together with one that failed.
         if request.connection.rest_left().is_some() {
-            return Err(AuthError::HeldUp);
+            return Err(AuthError::TooManyAttempts);
         }
         let outcome = check_user(users, name, code, request);
         if outcome.as_ref().is_err_and(AuthError::is_wrong_credential) {

@@ -109,7 +109,7 @@ impl RouteTable {
     pub(crate) fn has_id(&self, broker_name: &str, address: &str) -> bool {
         self.brokers
             .get(broker_name)
-            .is_some_and(|broker| broker.addresses.values().any(|held| held == address))
+            .is_some_and(|broker| broker.addresses.values().any(|known| known == address))
     }
 
     /// The connected processes outside Raft groups whose id another process has taken: the broker name by address.
@@ -191,12 +191,12 @@ impl RouteTable {
         let Some(broker) = self.brokers.get(&new.broker_name).filter(|broker| broker.raft_group) else {
             return false;
         };
-        let is_held =
+        let is_taken =
             broker.addresses.get(&new.broker_id).is_some_and(|holder| *holder != new.broker.address);
         let is_known = self.live.get(&new.broker).is_some_and(|live| live.broker_name == new.broker_name);
         let term = new.data_version.state_version;
         new.broker.cluster != broker.cluster
-            || (is_held && !is_known && self.known_term(broker).is_none_or(|known| known < term))
+            || (is_taken && !is_known && self.known_term(broker).is_none_or(|known| known < term))
     }
 
     /// The highest state version that a live process with an id of this broker name registered.
@@ -209,10 +209,10 @@ impl RouteTable {
 
     /// The exact count, computed only near the limit.
     fn grows_past_limit(&self, new: &Registration) -> bool {
-        let held = |topic: &&String| {
+        let has_queues = |topic: &&String| {
             self.topics.get(*topic).is_some_and(|topic| topic.queues.contains_key(&new.broker_name))
         };
-        let added = new.topics.keys().filter(|topic| !held(topic)).count();
+        let added = new.topics.keys().filter(|topic| !has_queues(topic)).count();
         self.queue_entries + added > QUEUE_ENTRIES_MAX
     }
 
@@ -225,8 +225,8 @@ impl RouteTable {
         }
         let holder = broker.addresses.get(&new.broker_id).filter(|holder| **holder != new.broker.address)?;
         let key = BrokerAddress { cluster: new.broker.cluster.clone(), address: holder.clone() };
-        let held = self.live.get(&key)?.data_version.state_version;
-        (held > version).then_some(held)
+        let of_holder = self.live.get(&key)?.data_version.state_version;
+        (of_holder > version).then_some(of_holder)
     }
 
     /// A process that was refused an id must not stay alive without one. Under another id of the group it stays as it is.

@@ -135,7 +135,7 @@ fn dispatch(state: &Arc<State>, request: &Request<'_>) -> Option<Answer> {
     if let Some(Err(refusal)) = code.map(|code| state.guard.check(code, request, state.runtime.now())) {
         let (user, client) =
             (command.ext_fields.get(ACCESS_KEY).unwrap_or_default(), request.connection.peer());
-        if !matches!(refusal, AuthError::HeldUp) {
+        if !matches!(refusal, AuthError::TooManyAttempts) {
             tracing::warn!(target: "audit", user, %client, code = command.code, reason = %refusal, "request refused");
         }
         return Some(Err(refusal.into()));

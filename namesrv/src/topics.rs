@@ -27,9 +27,9 @@ impl RouteTable {
     /// The topics that a cluster's brokers hold.
     pub fn topics_of_cluster(&self, cluster: &str) -> Vec<String> {
         let Some(names) = self.clusters.get(cluster) else { return Vec::new() };
-        let held =
+        let found =
             self.topics.iter().filter(|(_, topic)| topic.queues.keys().any(|name| names.contains(name)));
-        held.map(|(name, _)| name.clone()).collect()
+        found.map(|(name, _)| name.clone()).collect()
     }
 
     /// Names that are topics of the system, clusters and broker names, and some broker's address.

@@ -364,7 +364,7 @@ impl Guard for AuthGuard {
         // Requests that arrived together with a failed one are refused unchecked, and not logged: a client that guesses
         // passwords can neither continue nor fill the log.
         if request.caller.channel().rests() {
-            return Err(self.in_version(AuthError::HeldUp));
+            return Err(self.in_version(AuthError::TooManyAttempts));
         }
         let freshness = self.freshness();
         let mut of_leader = None;

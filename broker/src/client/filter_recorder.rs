@@ -14,7 +14,7 @@ use runtime::Runtime;
 use tokio::time::{Instant, sleep};
 
 use super::clients::Clients;
-use super::topic_filters::HELD_FOR;
+use super::topic_filters::IN_FORCE_FOR;
 use crate::log::{BrokerLog, change};
 use crate::shared_config::SharedConfig;
 
@@ -24,8 +24,8 @@ pub(crate) const FILTER_FILE: &str = "filterChanges.json";
 const PERIOD: Duration = Duration::from_secs(1);
 /// A longer time between two rounds means that the process was paused, and has heard no client.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
-/// A remoting consumer may need the whole of [`HELD_FOR`] for its next route and its next heartbeat.
-const INHERITED_FOR: Duration = HELD_FOR.saturating_add(Duration::from_secs(10));
+/// A remoting consumer may need the whole of [`IN_FORCE_FOR`] for its next route and its next heartbeat.
+const INHERITED_FOR: Duration = IN_FORCE_FOR.saturating_add(Duration::from_secs(10));
 /// A write is followed by this pause for each of its bytes, so that filters which come and go add at most 1 MB/s to the log.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(1);
 

@@ -1,6 +1,6 @@
 //! The filters that the members of one consumer group have for one topic (docs/adr/0083). Pure.
 //!
-//! Always true: a filter holds all other members until its last member says that it leaves, or was not heard for [`HELD_FOR`].
+//! Always true: a filter holds all other members until its last member says that it leaves, or was not heard for [`IN_FORCE_FOR`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::subscription::Subscription;
 use super::wanted::Wanted;
 
 /// How long a filter holds after a client was last heard with it.
-pub(super) const HELD_FOR: Duration = Duration::from_secs(60);
+pub(super) const IN_FORCE_FOR: Duration = Duration::from_secs(60);
 /// How long an ended filter, and a change that is over, are remembered. It outlasts the longest poll that began before.
 const REMEMBERED_FOR: Duration = Duration::from_secs(130);
 /// The most filters without a connected member.
@@ -207,7 +207,7 @@ impl TopicFilters {
         for known in &mut self.known {
             let silent = known
                 .heard
-                .extract_if(.., |_, heard| heard.at + HELD_FOR <= now)
+                .extract_if(.., |_, heard| heard.at + IN_FORCE_FOR <= now)
                 .map(|(_, heard)| heard.at)
                 .max();
             if known.members == 0 {

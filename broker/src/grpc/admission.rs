@@ -154,7 +154,7 @@ impl Turn {
     ) -> Outcome<()> {
         let now = || authenticator.runtime.now();
         let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.queue.lock()).await else {
-            return refused(Code::Unauthorized, auth::AuthError::HeldUp.to_string());
+            return refused(Code::Unauthorized, auth::AuthError::TooManyAttempts.to_string());
         };
         let pause = self.state.lock().next_check_at.map(|at| at.saturating_duration_since(now()));
         if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {

@@ -11,7 +11,7 @@ use runtime::of_process;
 use super::client::{GrpcClient, is_active};
 use super::lite::Source;
 use super::status::Outcome;
-use crate::pop::{HeldMessage, LeaseAction, VIA};
+use crate::pop::{DeliveredMessage, LeaseAction, VIA};
 
 /// The clients that repeat their attempt id after any failure, and so get a lost response again. Node.js names itself HTTP.
 const REPEATING_CLIENTS: [LanguageCode; 3] = [LanguageCode::Python, LanguageCode::Http, LanguageCode::Cpp];
@@ -76,12 +76,13 @@ pub(super) async fn report(
         return send(lite_request((&client.id, group), action, handles)).await.map(drop);
     }
     let messages: Vec<_> =
-        handles.iter().filter_map(|handle| HeldMessage::of_handle(topic, handle)).collect();
+        handles.iter().filter_map(|handle| DeliveredMessage::of_handle(topic, handle)).collect();
     let holder = client.holder();
     let header = HeldMessagesRequestHeader { consumer_group: group.into(), held_by: holder.as_str().into() };
     let request = RemotingCommand::request_with(RequestCode::HeldMessages, &header);
-    let request =
-        request.with_ext(LeaseAction::FIELD, action.name()).with_body(HeldMessage::encode_all(&messages));
+    let request = request
+        .with_ext(LeaseAction::FIELD, action.name())
+        .with_body(DeliveredMessage::encode_all(&messages));
     send(request).await.map(drop)
 }
 

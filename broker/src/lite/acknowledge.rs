@@ -21,8 +21,8 @@ use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::message::SendBack;
 use crate::pop::{
-    self, DeliveryOwner, HeldMessage, InFlight, LeaseAction, LeaseRequest, OpenRecord, Target, lite_topic_of,
-    malformed_handle,
+    self, DeliveredMessage, DeliveryOwner, InFlight, LeaseAction, LeaseRequest, OpenRecord, Target,
+    lite_topic_of, malformed_handle,
 };
 use crate::request::{self, Reply, Request, Row, Run, signed, unsigned};
 
@@ -70,15 +70,15 @@ pub(super) fn leases(service: &Arc<LiteService>, request: &Request) -> request::
     }
     let listed = std::str::from_utf8(request.body()).unwrap_or_default().lines().filter_map(|line| {
         let (popped_ms, name) = line.split_once(' ')?;
-        Some(held(&parent, name, popped_ms.parse().ok()?, 0))
+        Some(delivered_message(&parent, name, popped_ms.parse().ok()?, 0))
     });
     LeaseRequest { group: &group, client: &client_id, action, listed }.serve(service, request)
 }
 
 /// A delivered message of a lite topic.
-pub(super) fn held(parent: &Text, name: &str, popped_ms: i64, offset: u64) -> HeldMessage {
+pub(super) fn delivered_message(parent: &Text, name: &str, popped_ms: i64, offset: u64) -> DeliveredMessage {
     let id = DeliveryId { popped_ms, is_ordered: true, queue: 0, offset };
-    HeldMessage { topic: parent.clone(), lite_topic: name.into(), id }
+    DeliveredMessage { topic: parent.clone(), lite_topic: name.into(), id }
 }
 
 fn bound(target: Target<'_>) -> Bound<'_> {
@@ -170,26 +170,28 @@ impl DeliveryOwner for LiteService {
         let (mut groups, popped_ms) = (self.table().lock(), target.id.popped_ms);
         let Some(Entry { state, dispatch }) = groups.get_mut(bound(target)) else { return false };
         let Some((name, session)) = state.sessions.get_key_value(target.lite_topic) else { return false };
-        let is_held =
+        let is_leased =
             session.delivery_at(popped_ms).is_some_and(|last| last.open().any(|one| one.held_by == by));
-        if is_held {
+        if is_leased {
             let lasts = Duration::from_millis(unsigned(ms.min(progress::RENEWED_MS_MAX)));
             dispatch.renew(name, popped_ms, self.table().now().at + lasts);
         }
-        is_held
+        is_leased
     }
 
-    fn held_by(&self, group: &str, client: &str) -> Result<Vec<HeldMessage>, BrokerError> {
+    fn leased_to(&self, group: &str, client: &str) -> Result<Vec<DeliveredMessage>, BrokerError> {
         let parent = Text::from(self.group(group)?.1.parent.as_str());
         let groups = self.table().lock();
         let Some(Entry { state, .. }) = groups.get(Bound { parent: &parent, group }) else {
             return Ok(Vec::new());
         };
         let mut messages = Vec::new();
-        for name in state.held_by(client, None) {
+        for name in state.delivered_to(client, None) {
             let Some(last) = &state.session(name).delivery else { continue };
             let leased = last.open().filter(|message| message.held_by.is_client());
-            messages.extend(leased.map(|message| held(&parent, name, last.popped_ms, message.offset)));
+            messages.extend(
+                leased.map(|message| delivered_message(&parent, name, last.popped_ms, message.offset)),
+            );
         }
         Ok(messages)
     }

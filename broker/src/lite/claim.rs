@@ -112,8 +112,8 @@ impl Look<'_> {
         let until_ms = session
             .delivery
             .as_deref()
-            .map(|held| dispatch.hidden_until_ms(name, held, self.began, self.now))
-            .max(dispatch.dead_held_until_ms.get(name).copied());
+            .map(|last| dispatch.hidden_until_ms(name, last, self.began, self.now))
+            .max(dispatch.dead_in_use_until_ms.get(name).copied());
         let until_ms = until_ms.filter(|until_ms| *until_ms > self.now.ms && !planted(Bug::LiteTwoHolders));
         if until_ms.is_some() {
             dispatch.set_timer(name, until_ms);

@@ -95,7 +95,7 @@ pub(super) struct Dispatch {
     pub(super) hiding: HashMap<Arc<str>, u32>,
     pub(super) pause: Option<Pause>,
     /// Sessions whose consumer may still process messages that retention has dead-lettered. The next ones must not overtake them.
-    pub(super) dead_held_until_ms: BTreeMap<Arc<str>, i64>,
+    pub(super) dead_in_use_until_ms: BTreeMap<Arc<str>, i64>,
     /// The deliveries that were renewed: the time of each, and the end of its lease.
     leases: HashMap<Arc<str>, (i64, Instant)>,
     /// When sessions with a delivery are looked at again.

@@ -72,11 +72,11 @@ pub(super) fn encode_page(groups: Vec<FrozenGroup>, numbers: Range<usize>) -> Ve
             let numbers =
                 session.subscribers().iter().filter_map(|client| clients.binary_search(client).ok());
             let delivery = session.delivery.as_deref();
-            let delivery = delivery.map(|held| {
+            let delivery = delivery.map(|last| {
                 (
-                    Attempt::clone(&held.attempt),
-                    held.popped_ms,
-                    held.messages.iter().map(StoredMessage::of).collect(),
+                    Attempt::clone(&last.attempt),
+                    last.popped_ms,
+                    last.messages.iter().map(StoredMessage::of).collect(),
                 )
             });
             (name.to_string(), session.progress, numbers.collect(), delivery)

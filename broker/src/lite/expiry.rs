@@ -154,7 +154,7 @@ impl LiteService {
         let is_stale = |name: &str, session: &Session| {
             let queue = self.parts.writer.store.light().get(&light::queue_of(bound.parent, name));
             match (&session.delivery, queue) {
-                (Some(held), None) => dispatch.hidden_until_ms(name, held, groups.began, now) <= now.ms,
+                (Some(last), None) => dispatch.hidden_until_ms(name, last, groups.began, now) <= now.ms,
                 (Some(_), Some(_)) => false,
                 (None, _) if session.progress == Progress::default() => false,
                 (None, queue) => {

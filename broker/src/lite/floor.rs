@@ -9,7 +9,7 @@ use progress::{Answer, Delivery, QueueName};
 use protocol::{Text, light};
 use store::{Admission, MessageStore, QueuePositions};
 
-use super::acknowledge::held;
+use super::acknowledge::delivered_message;
 use super::change::Bound;
 use super::dispatch::Pause;
 use super::feature::LiteFeature;
@@ -27,7 +27,7 @@ pub(super) struct Retry {
     offset: u64,
     pub(super) position: u64,
     last: Delivery,
-    is_held: bool,
+    is_with_consumer: bool,
 }
 
 impl Retry {
@@ -84,7 +84,7 @@ impl LiteTable {
                             lite_topic: Arc::clone(name),
                             offset: message.offset,
                             position: message.position,
-                            is_held: pop::is_held(&stored, now.ms),
+                            is_with_consumer: pop::is_with_consumer(&stored, now.ms),
                             last,
                         });
                     }
@@ -129,11 +129,13 @@ impl LiteFeature {
             let mut groups = self.table.lock();
             let dispatch = &mut groups.get_or_add(bound).dispatch;
             if dispatch.pause.replace(pause).is_some_and(|earlier| earlier.until != pause.until) {
-                dispatch.dead_held_until_ms.retain(|_, until_ms| *until_ms > now.ms);
+                dispatch.dead_in_use_until_ms.retain(|_, until_ms| *until_ms > now.ms);
             }
             if is_dead {
-                if retry.is_held {
-                    dispatch.dead_held_until_ms.insert(Arc::clone(&retry.lite_topic), retry.last.visible_ms);
+                if retry.is_with_consumer {
+                    dispatch
+                        .dead_in_use_until_ms
+                        .insert(Arc::clone(&retry.lite_topic), retry.last.visible_ms);
                 }
                 let name = QueueName { group: bound.group.into(), topic: bound.parent.into(), queue: 0 };
                 dead.entry(name).or_default().entry(Arc::clone(&retry.lite_topic)).or_default().push(retry);
@@ -151,7 +153,7 @@ impl LiteService {
     /// Dead-letters messages of one session in their order. Each is done only when the log has its dead letter.
     async fn dead_letter(self: &Arc<Self>, retries: Vec<Retry>) -> Result<(), BrokerError> {
         for Retry { parent, group, lite_topic, offset, last, .. } in retries {
-            let message = held(&parent, &lite_topic, last.popped_ms, offset);
+            let message = delivered_message(&parent, &lite_topic, last.popped_ms, offset);
             let (store, queue) =
                 (Arc::clone(&self.parts.writer.store), light::queue_of(&parent, &lite_topic));
             // A message that is damaged beyond repair has no record, and must not keep the disk full.

@@ -32,7 +32,7 @@ pub(super) struct Sums {
 impl Sums {
     fn of(name: &str, session: &Session) -> Self {
         let (digest, subscriptions) = (digest(session, name), session.subscribers().len());
-        let held = session.delivery.as_deref().map_or(0, |Delivery { attempt, messages, .. }| {
+        let of_delivery = session.delivery.as_deref().map_or(0, |Delivery { attempt, messages, .. }| {
             attempt.client.len() + attempt.id.len() + messages.len() * MESSAGE_BYTES
         });
         Self {
@@ -41,7 +41,7 @@ impl Sums {
             offsets: (session.progress != Progress::default()).into(),
             bytes: (SESSION_BYTES + name.len()) * digest.size as usize
                 + subscriptions * SUBSCRIBER_BYTES
-                + held,
+                + of_delivery,
             digest,
         }
     }
@@ -70,7 +70,7 @@ pub(super) struct GroupState {
     pub(super) sessions: Shards<Session>,
     pub(super) clients: BTreeMap<Arc<str>, Subscriber>,
     /// The sessions with a delivery, by its receiver.
-    held: BTreeSet<(Arc<Attempt>, Arc<str>)>,
+    by_receiver: BTreeSet<(Arc<Attempt>, Arc<str>)>,
     pub(super) sums: Sums,
 }
 
@@ -170,9 +170,9 @@ impl GroupState {
         self.sums.replace(before, Sums::of(&name, session));
         if holder(session) != held_by {
             if let Some(held_by) = held_by {
-                self.held.remove(&(held_by, Arc::clone(&name)));
+                self.by_receiver.remove(&(held_by, Arc::clone(&name)));
             }
-            self.held.extend(holder(session).map(|attempt| (attempt, Arc::clone(&name))));
+            self.by_receiver.extend(holder(session).map(|attempt| (attempt, Arc::clone(&name))));
         }
         if *session == Session::default() {
             self.sessions.remove(&name);
@@ -213,18 +213,19 @@ impl GroupState {
 
     /// The open deliveries, with the names of their sessions.
     pub(super) fn deliveries(&self) -> impl Iterator<Item = (&Arc<str>, &Delivery)> {
-        self.held.iter().filter_map(|(_, name)| Some((name, self.session(name).delivery.as_deref()?)))
+        self.by_receiver.iter().filter_map(|(_, name)| Some((name, self.session(name).delivery.as_deref()?)))
     }
 
     /// The sessions whose messages a client holds; with an id, from that receive.
-    pub(super) fn held_by<'a>(
+    pub(super) fn delivered_to<'a>(
         &'a self,
         client: &'a str,
         id: Option<&'a str>,
     ) -> impl Iterator<Item = &'a Arc<str>> {
         let first = Attempt { client: client.to_owned(), id: id.unwrap_or_default().to_owned() };
-        let held = self.held.range((Arc::new(first), Arc::<str>::default())..);
-        held.take_while(move |(attempt, _)| attempt.client == client && id.is_none_or(|id| attempt.id == id))
+        let from_first = self.by_receiver.range((Arc::new(first), Arc::<str>::default())..);
+        from_first
+            .take_while(move |(attempt, _)| attempt.client == client && id.is_none_or(|id| attempt.id == id))
             .map(|(_, name)| name)
     }
 }

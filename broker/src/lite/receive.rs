@@ -21,7 +21,7 @@ use runtime::of_process;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-use super::acknowledge::held;
+use super::acknowledge::delivered_message;
 use super::change::{Bound, Handed, Operation};
 use super::claim::{Claimed, Look, Looked};
 use super::service::{LiteService, TABLE_FULL, has_room};
@@ -147,7 +147,7 @@ pub(crate) fn take_back(request: &Request, answer: &RemotingCommand) -> Vec<Remo
     let again = |(message, counted): (MessageView<'_>, &str)| {
         let (name, offset) = (message.property(properties::LITE_TOPIC)?, counted.split(['%', ' ']).nth(2)?);
         Some(
-            held(&asked.topic, name, popped.pop_time, offset.parse().ok()?)
+            delivered_message(&asked.topic, name, popped.pop_time, offset.parse().ok()?)
                 .return_request(&asked.consumer_group),
         )
     };

@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use progress::{Answer, Answered, AttemptKey, Delivery, Holder, OrderedMessage, Repeat, Repeated, Sent};
 use store::StoreError;
 
-use super::acknowledge::held;
+use super::acknowledge::delivered_message;
 use super::receive::{Outgoing, Receive, Received};
 use super::service::LiteService;
 use super::table::Entry;
@@ -62,7 +62,7 @@ impl LiteService {
         let Some(Entry { state, dispatch }) = groups.get(receive.bound()) else { return Repeated::No };
         let mut repeat = Repeat::new(receive.holder(), now.ms);
         // An answer that is on its way to the log may return the messages.
-        for name in state.held_by(client, Some(id)).filter(|name| !dispatch.hiding.contains_key(*name)) {
+        for name in state.delivered_to(client, Some(id)).filter(|name| !dispatch.hiding.contains_key(*name)) {
             let session = state.session(name);
             let Some(last) =
                 session.delivery.as_deref().filter(|_| is_wildcard || session.has_subscriber(client))
@@ -94,7 +94,7 @@ impl LiteService {
         for (place, _) in &again {
             extensions.push(self.extend(receive, place, at_ms));
         }
-        let are_held = try_join_all(extensions).await?;
+        let are_leased = try_join_all(extensions).await?;
         let store = Arc::clone(&self.parts.writer.store);
         let positions: Vec<u64> = again.iter().map(|((_, message), _)| message.position).collect();
         let read = move || {
@@ -102,8 +102,10 @@ impl LiteService {
         };
         let (records, mut messages) =
             (read_in(&self.parts.readers, receive.caller.number(), read).await?, Vec::new());
-        for ((((_, message), _), record), is_held) in again.iter().zip(records).zip(are_held) {
-            let Some(record) = record.filter(|record| is_held && receive.tags.matches(record)) else { break };
+        for ((((_, message), _), record), is_leased) in again.iter().zip(records).zip(are_leased) {
+            let Some(record) = record.filter(|record| is_leased && receive.tags.matches(record)) else {
+                break;
+            };
             let OrderedMessage { offset, position, count, .. } = *message;
             messages.push(Outgoing { record, offset, position, count });
         }
@@ -118,8 +120,8 @@ impl LiteService {
         at_ms: i64,
     ) -> Result<bool, BrokerError> {
         let (header, now_ms) = (&receive.header, self.table().now().ms);
-        let held = held(&header.topic, name, at_ms, message.offset);
-        let target = held.in_group(&header.consumer_group);
+        let delivered = delivered_message(&header.topic, name, at_ms, message.offset);
+        let target = delivered.in_group(&header.consumer_group);
         if receive.is_leased() {
             return Ok(self.renew(target, header.invisible_time, receive.holder()));
         }

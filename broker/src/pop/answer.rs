@@ -11,7 +11,7 @@ use protocol::header::AckMessageRequestHeader;
 use protocol::{Text, own_fields};
 
 use super::in_progress::mark_retry;
-use super::owner::{DeliveryOwner, HeldMessage, InFlight, OpenRecord, Target, malformed_handle};
+use super::owner::{DeliveredMessage, DeliveryOwner, InFlight, OpenRecord, Target, malformed_handle};
 use super::popper::Popper;
 use super::queue::{PopQueue, QueueState};
 use crate::client::check_queue;
@@ -82,14 +82,14 @@ impl DeliveryOwner for Popper {
         })
     }
 
-    fn held_by(&self, group: &str, client: &str) -> Result<Vec<HeldMessage>, BrokerError> {
+    fn leased_to(&self, group: &str, client: &str) -> Result<Vec<DeliveredMessage>, BrokerError> {
         let (mut messages, holder, now_ms) =
             (Vec::new(), Holder::of(Some(client)), self.parts.runtime.unix_ms());
         for (topic, id) in self.parts.table.queues_of(group) {
             let Some(queue) = self.queue(group, &topic, id, None, now_ms)? else { continue };
             let (consumption, topic) = (&queue.lock().consumption, Text::from(&*topic));
             let is_ordered = matches!(consumption, Consumption::Ordered(_));
-            let message = |(offset, Delivery { popped_ms, .. })| HeldMessage {
+            let message = |(offset, Delivery { popped_ms, .. })| DeliveredMessage {
                 topic: topic.clone(),
                 lite_topic: Box::default(),
                 id: DeliveryId { popped_ms, is_ordered, queue: id, offset },

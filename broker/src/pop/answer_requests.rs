@@ -13,7 +13,7 @@ use store::Admission;
 use tokio::sync::oneshot;
 
 use super::claimed::delivered_again;
-use super::owner::{DeliveryOwner, HeldMessage, Target};
+use super::owner::{DeliveredMessage, DeliveryOwner, Target};
 use crate::consumer_group::Group;
 use crate::error::BrokerError;
 use crate::log::{LogError, UnknownCause};
@@ -106,7 +106,7 @@ pub(crate) async fn forward_to_dead_letters<O: DeliveryOwner>(
         return reported(hidden, id);
     };
     let (there, name) = (Arc::clone(&owner), target.group.clone());
-    let message = HeldMessage { topic: target.topic.clone(), lite_topic: target.lite_topic.into(), id };
+    let message = DeliveredMessage { topic: target.topic.clone(), lite_topic: target.lite_topic.into(), id };
     let open = read_in(&dead_letters.workers, 0, move || there.read_open(message.in_group(&name))).await?;
     let Some((record, attempts)) = open else {
         // The message is done, unless a change of the leadership has dropped the deliveries meanwhile.
@@ -153,7 +153,7 @@ fn reported(answered: Answered, id: DeliveryId) -> request::Answer {
     }
 }
 
-impl HeldMessage {
+impl DeliveredMessage {
     /// The request that takes back this message, which has reached no client.
     pub(crate) fn return_request(&self, group: &str) -> RemotingCommand {
         let receipt = Receipt { id: self.id, broker: "-", ..Receipt::default() };

@@ -324,7 +324,7 @@ impl Found {
     }
 
     /// Whether the object store holds up some messages.
-    pub(super) fn is_held_up(&self) -> bool {
+    pub(super) fn waits_for_object_store(&self) -> bool {
         self.download.is_some() || self.failure.is_some()
     }
 

@@ -151,7 +151,7 @@ impl Popper {
             let read = self.read_new(asked, &mut taken, found);
             found.unless_remote(read)?;
         }
-        taken.is_quiet |= taken.count() == 0 && (has_left || found.is_held_up());
+        taken.is_quiet |= taken.count() == 0 && (has_left || found.waits_for_object_store());
         found.add(taken);
         Ok(())
     }

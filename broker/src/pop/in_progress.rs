@@ -24,12 +24,14 @@ pub(crate) fn mark_retry(answer: Answer, popped_ms: i64, now_ms: i64) -> Answer 
 }
 
 /// Whether the consumer still holds the message. The end of a lease does not count, because followers may not know it.
-pub(crate) fn is_held(last: &Delivery, now_ms: i64) -> bool {
+pub(crate) fn is_with_consumer(last: &Delivery, now_ms: i64) -> bool {
     let is_unchanged = last.held_by != Holder::SUSPENDED && is_whole_seconds(last.popped_ms, last.visible_ms);
     last.held_by.is_client() || (is_unchanged && now_ms < last.visible_ms)
 }
 
 /// Whether none of the open messages of an ordered delivery has failed. Retention treats them like the group's backlog.
 pub(crate) fn is_in_progress(mut open: impl Iterator<Item = Delivery>, now_ms: i64) -> bool {
-    open.all(|last| last.count == 1 && is_held(&last, now_ms) && now_ms - last.popped_ms < STUCK_AFTER_MS)
+    open.all(|last| {
+        last.count == 1 && is_with_consumer(&last, now_ms) && now_ms - last.popped_ms < STUCK_AFTER_MS
+    })
 }

@@ -3,7 +3,7 @@
 use progress::{Consumption, Delivery, Holder};
 
 use super::feature::PopFeature;
-use super::owner::HeldMessage;
+use super::owner::DeliveredMessage;
 use crate::client::Clients;
 use crate::request::signed;
 
@@ -38,7 +38,7 @@ pub(crate) struct OpenMessage {
     /// The attempts that are over.
     pub(crate) failures: u32,
     /// Since when a push consumer has held it.
-    pub(crate) held_since_ms: Option<i64>,
+    pub(crate) leased_since_ms: Option<i64>,
     held_by: Holder,
 }
 
@@ -46,8 +46,8 @@ impl OpenMessage {
     fn new((offset, delivery): (u64, Delivery)) -> Self {
         let attempts = delivery.attempts();
         let failures = attempts.saturating_sub(u32::from(!delivery.is_back));
-        let held_since_ms = delivery.held_by.is_client().then_some(delivery.popped_ms);
-        Self { offset: signed(offset), attempts, failures, held_since_ms, held_by: delivery.held_by }
+        let leased_since_ms = delivery.held_by.is_client().then_some(delivery.popped_ms);
+        Self { offset: signed(offset), attempts, failures, leased_since_ms, held_by: delivery.held_by }
     }
 
     /// The id of the connected push consumer that holds the message.
@@ -72,10 +72,11 @@ impl PopFeature {
     /// consumer counts as not delivered.
     pub(crate) fn inspect(&self, group: &str, topic: &str, queue: u32) -> Option<PoppedQueue> {
         let mut popped = self.inspect_table(group, topic, queue)?;
-        let Some(&OpenMessage { held_since_ms: Some(since_ms), held_by, .. }) = popped.first.as_ref() else {
+        let Some(&OpenMessage { leased_since_ms: Some(since_ms), held_by, .. }) = popped.first.as_ref()
+        else {
             return Some(popped);
         };
-        let is_of_response = |leased: &HeldMessage| leased.id.popped_ms == since_ms;
+        let is_of_response = |leased: &DeliveredMessage| leased.id.popped_ms == since_ms;
         if !self.in_flight.leases.lock().has((group, held_by), is_of_response) {
             (popped.first, popped.is_lost) = (None, self.runtime.unix_ms() - since_ms > CONFIRMED_WITHIN_MS);
         }

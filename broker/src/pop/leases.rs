@@ -16,7 +16,7 @@ use progress::{
 use protocol::Text;
 use protocol::header::HeldMessagesRequestHeader;
 
-use super::owner::{DeliveryOwner, HeldMessage};
+use super::owner::{DeliveredMessage, DeliveryOwner};
 use super::popper::Popper;
 use crate::error::BrokerError;
 use crate::request::{self, Request, success};
@@ -78,25 +78,25 @@ pub(crate) struct LeaseRequest<'a, I> {
     pub(crate) listed: I,
 }
 
-impl<I: Iterator<Item = HeldMessage>> LeaseRequest<'_, I> {
+impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
     /// Does what it asks for. A message for which that fails keeps its invisible time.
     pub(crate) fn serve<O: DeliveryOwner>(self, owner: &Arc<O>, request: &Request) -> request::Answer {
         let (Self { group, client, action, listed }, in_flight) = (self, owner.in_flight());
         let (listed, holder) = (listed.take(LEASES_MAX), Holder::of(Some(client)));
         let runtime = &owner.dead_letters().writer.runtime;
         let via = request.command.ext_fields.get(VIA).and_then(|via| via.parse().ok());
-        let lease = |mut messages: Vec<HeldMessage>, ms, via| {
+        let lease = |mut messages: Vec<DeliveredMessage>, ms, via| {
             messages.retain(|message| owner.renew(message.in_group(group), ms, holder));
             in_flight.leases.lock().add((group, holder), via, messages, runtime.now());
         };
-        let answer = |message: HeldMessage, answer| owner.answer(message.in_group(group), answer, drop);
+        let answer = |message: DeliveredMessage, answer| owner.answer(message.in_group(group), answer, drop);
         let started_at = in_flight.returns.lock().hear(group, holder, runtime.now());
         match action {
             LeaseAction::Confirm if planted(Bug::LeaseWithoutHeartbeat) => {
                 lease(listed.collect(), RENEWED_MS_MAX, via)
             }
             LeaseAction::Renew if planted(Bug::UnconfirmedRenewed) => {
-                lease(owner.held_by(group, client)?, LEASE_MS, via)
+                lease(owner.leased_to(group, client)?, LEASE_MS, via)
             }
             LeaseAction::Renew if planted(Bug::HeartbeatIgnored) => {}
             LeaseAction::Confirm => lease(listed.collect(), LEASE_MS, via),
@@ -111,9 +111,9 @@ impl<I: Iterator<Item = HeldMessage>> LeaseRequest<'_, I> {
                 in_flight.leases.lock().revoke((group, holder), |message| message.id.popped_ms >= since_ms);
             }
             LeaseAction::Release => {
-                let held = owner.held_by(group, client)?;
-                let answers = in_flight.returns.lock().release(group, &held, started_at, runtime.now());
-                held.into_iter().zip(answers).for_each(|(message, returned)| answer(message, returned));
+                let leased = owner.leased_to(group, client)?;
+                let answers = in_flight.returns.lock().release(group, &leased, started_at, runtime.now());
+                leased.into_iter().zip(answers).for_each(|(message, returned)| answer(message, returned));
             }
             LeaseAction::Return => listed
                 .filter(|message| !in_flight.attempts.lock().is_repeated(group, message.id.popped_ms))
@@ -125,7 +125,7 @@ impl<I: Iterator<Item = HeldMessage>> LeaseRequest<'_, I> {
 
 /// A body of HELD_MESSAGES has a line for each delivery: `popTime reviveQueue queueId queueOffset commitLogOffset topic`. The offset
 /// in the commit log is not used.
-impl HeldMessage {
+impl DeliveredMessage {
     /// The delivery that a receipt handle names.
     pub(crate) fn of_handle(topic: &str, handle: &str) -> Option<Self> {
         let Receipt { id, lite_topic, .. } = Receipt::parse(handle)?;
@@ -158,6 +158,11 @@ pub(super) fn held_messages(popper: &Arc<Popper>, request: &Request) -> request:
     let HeldMessagesRequestHeader { consumer_group: group, held_by } = request.header()?;
     popper.check_lease()?;
     let action = LeaseAction::named(request.command.ext_fields.get(LeaseAction::FIELD).unwrap_or_default())?;
-    LeaseRequest { group: &group, client: &held_by, action, listed: HeldMessage::parse_all(request.body()) }
-        .serve(popper, request)
+    LeaseRequest {
+        group: &group,
+        client: &held_by,
+        action,
+        listed: DeliveredMessage::parse_all(request.body()),
+    }
+    .serve(popper, request)
 }

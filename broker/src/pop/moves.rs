@@ -17,8 +17,8 @@ use super::answer_requests::answered;
 use super::claimed::delivered_again;
 use super::feature::PopFeature;
 use super::floor::{Retry, has_failed, kept_until_ms};
-use super::in_progress::is_held;
-use super::owner::HeldMessage;
+use super::in_progress::is_with_consumer;
+use super::owner::DeliveredMessage;
 use super::popper::{Popper, PopperParts};
 use super::queue::Pause;
 use crate::config::LiveConfig;
@@ -93,7 +93,7 @@ impl PopFeature {
         for_each(moving.into_values().collect(), |retry| popper.copy_forward(retry)).await?;
         for ((name, reason), retries) in dead {
             report_dead_letters(&name, retries.len(), reason);
-            popper.pause_while_held(&name, &retries, now_ms);
+            popper.pause_while_with_consumer(&name, &retries, now_ms);
             for_each(retries, |retry| popper.dead_letter(retry)).await?;
         }
         Ok(())
@@ -147,9 +147,9 @@ impl Popper {
     }
 
     /// Keeps the next messages of an ordered group from overtaking dead letters that its consumer may still process.
-    fn pause_while_held(&self, name: &QueueName, dead: &[Retry], now_ms: i64) {
-        let held = dead.iter().filter(|retry| retry.is_ordered && is_held(&retry.last, now_ms));
-        if let Some(until_ms) = held.map(|retry| kept_until_ms(&retry.last)).max()
+    fn pause_while_with_consumer(&self, name: &QueueName, dead: &[Retry], now_ms: i64) {
+        let in_use = dead.iter().filter(|retry| retry.is_ordered && is_with_consumer(&retry.last, now_ms));
+        if let Some(until_ms) = in_use.map(|retry| kept_until_ms(&retry.last)).max()
             && let Some(queue) = self.parts.table.find(&name.group, &name.topic, name.queue)
         {
             let left = Duration::from_millis(unsigned(until_ms - now_ms)).max(pause_max(&self.parts.config));
@@ -190,7 +190,7 @@ impl Popper {
             (&*retry.name, retry);
         let id =
             DeliveryId { popped_ms: last.popped_ms, is_ordered: *is_ordered, queue: *queue, offset: *offset };
-        let message = HeldMessage { topic: (&**topic).into(), lite_topic: Box::default(), id };
+        let message = DeliveredMessage { topic: (&**topic).into(), lite_topic: Box::default(), id };
         answered(self, message.in_group(&(&**group).into()), Answer::Done).await.map(drop)
     }
 }

@@ -19,7 +19,7 @@ use crate::request::Request;
 /// What a leader remembers of the consumers of all kinds of groups. None of it is replicated.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    pub(crate) leases: Mutex<Leases<HeldMessage>>,
+    pub(crate) leases: Mutex<Leases<DeliveredMessage>>,
     pub(crate) attempts: Mutex<Attempts>,
     pub(crate) receives: Mutex<Receives>,
     pub(super) returns: Mutex<Returns>,
@@ -50,13 +50,13 @@ impl Target<'_> {
 
 /// A delivered message without its group. In a lease it stands for the whole delivery of a lite topic.
 #[derive(Debug, Clone)]
-pub(crate) struct HeldMessage {
+pub(crate) struct DeliveredMessage {
     pub(crate) topic: Text,
     pub(crate) lite_topic: Box<str>,
     pub(crate) id: DeliveryId,
 }
 
-impl HeldMessage {
+impl DeliveredMessage {
     pub(crate) fn in_group<'a>(&'a self, group: &'a Text) -> Target<'a> {
         Target { group, topic: &self.topic, lite_topic: &self.lite_topic, id: self.id, expires: false }
     }
@@ -89,7 +89,7 @@ pub(crate) trait DeliveryOwner: Send + Sync + 'static {
     fn renew(&self, target: Target<'_>, ms: i64, by: Holder) -> bool;
 
     /// All open deliveries to a push consumer, leased or not.
-    fn held_by(&self, group: &str, client: &str) -> Result<Vec<HeldMessage>, BrokerError>;
+    fn leased_to(&self, group: &str, client: &str) -> Result<Vec<DeliveredMessage>, BrokerError>;
 
     /// Reads a message, if it is open in that delivery.
     fn read_open(&self, target: Target<'_>) -> Result<Option<OpenRecord>, BrokerError>;

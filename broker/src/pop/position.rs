@@ -118,11 +118,11 @@ impl PopTable {
         let copied = self.look((source, &**topic, *queue), |_, next, open| {
             let open = open.filter(|(offset, _)| (from..next).contains(offset));
             // No consumer of the target holds a message.
-            let unheld = |(offset, last): (u64, Delivery)| {
+            let without_lease = |(offset, last): (u64, Delivery)| {
                 let held_by = if last.held_by.is_client() { Holder::default() } else { last.held_by };
                 (offset, Delivery { held_by, ..last })
             };
-            Deliveries::kept(next, now_ms, open.map(unheld))
+            Deliveries::kept(next, now_ms, open.map(without_lease))
         });
         let Some(mut deliveries) = copied.filter(|copied| copied.open_count() > 0) else { return Vec::new() };
         let mut changes = whole(target, &mut deliveries, now_ms);

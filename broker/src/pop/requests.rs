@@ -16,7 +16,7 @@ use super::answer_requests::{acknowledge, forward_to_dead_letters, hide};
 use super::batch_ack;
 use super::first_pop::Begin;
 use super::leases::held_messages;
-use super::owner::{DeliveryOwner, HeldMessage, Target};
+use super::owner::{DeliveredMessage, DeliveryOwner, Target};
 use super::popper::Popper;
 use super::proxied::ProxiedReceive;
 use super::reply::{answer_notification, answer_pop, responder};
@@ -100,7 +100,7 @@ pub(crate) fn take_back(request: &Request, answer: &RemotingCommand) -> Vec<Remo
             queue: message.queue_id.unsigned_abs(),
             offset: message.queue_offset,
         };
-        HeldMessage { topic: asked.topic.clone(), lite_topic: Box::default(), id }
+        DeliveredMessage { topic: asked.topic.clone(), lite_topic: Box::default(), id }
             .return_request(&asked.consumer_group)
     };
     MessageView::iter(&answer.body).filter_map(Result::ok).map(again).collect()

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use progress::{Answer, Holder};
 use protocol::Text;
 
-use super::owner::HeldMessage;
+use super::owner::DeliveredMessage;
 
 /// The restarts after which a message comes again as the same attempt.
 const FREE_RESTARTS: u32 = 3;
@@ -64,21 +64,21 @@ impl Returns {
     pub(super) fn release(
         &mut self,
         group: &Text,
-        held: &[HeldMessage],
+        leased: &[DeliveredMessage],
         started_at: Instant,
         now: Instant,
     ) -> Vec<Answer> {
-        let age = |index: usize| (held[index].id.popped_ms, held[index].id.offset);
+        let age = |index: usize| (leased[index].id.popped_ms, leased[index].id.offset);
         let mut oldest = BTreeMap::new();
-        for (index, HeldMessage { topic, lite_topic, id }) in held.iter().enumerate() {
+        for (index, DeliveredMessage { topic, lite_topic, id }) in leased.iter().enumerate() {
             let of_queue = oldest.entry((topic.as_str(), &**lite_topic, id.queue)).or_insert(index);
             if age(index) < age(*of_queue) {
                 *of_queue = index;
             }
         }
-        let mut answers = vec![Answer::Return; held.len()];
+        let mut answers = vec![Answer::Return; leased.len()];
         for index in oldest.into_values() {
-            let key = held[index].in_group(group).message_key();
+            let key = leased[index].in_group(group).message_key();
             if self.count_restart(key, started_at, now) > FREE_RESTARTS {
                 answers[index] = Answer::After(0);
             }

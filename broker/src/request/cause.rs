@@ -38,10 +38,10 @@ impl Cause {
     }
 
     fn of_error(error: &BrokerError) -> Option<Self> {
-        use AuthError::{HeldUp, NoAccessKey, NoUser, UserDisabled};
+        use AuthError::{NoAccessKey, NoUser, TooManyAttempts, UserDisabled};
         match error {
             BrokerError::Auth(error) | BrokerError::Account(error) => {
-                let is_unknown = matches!(error, NoUser | NoAccessKey | UserDisabled(_) | HeldUp);
+                let is_unknown = matches!(error, NoUser | NoAccessKey | UserDisabled(_) | TooManyAttempts);
                 Some(if is_unknown || error.is_wrong_credential() {
                     Self::Unauthenticated
                 } else {

@@ -8,12 +8,12 @@ use crate::error::{BrokerError, RecallReason};
 
 /// The kind of an error's response; `None` for an outcome that clients expect.
 pub(super) fn of_error(request: i32, error: &BrokerError) -> Option<RefusalKind> {
-    use AuthError::{HeldUp, Illegal, SubjectMissing, UserExists, UserMissing};
+    use AuthError::{Illegal, SubjectMissing, TooManyAttempts, UserExists, UserMissing};
     use BrokerError as Error;
     use RefusalKind::{Disallowed, Invalid, Late, Login, SendLimit, Transient, UnknownGroup, Unsupported};
     Some(match error {
         // It came together with a failed login, whose reason says more.
-        Error::Auth(HeldUp) | Error::Account(HeldUp) => return None,
+        Error::Auth(TooManyAttempts) | Error::Account(TooManyAttempts) => return None,
         // Mistakes in an administrator's input.
         Error::Auth(UserExists | UserMissing | SubjectMissing(_) | Illegal(_)) => return None,
         Error::Auth(AuthError::OldPassword) => RefusalKind::OldPassword,

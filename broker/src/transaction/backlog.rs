@@ -99,7 +99,7 @@ impl Backlog {
     }
 
     /// Whether checks wait until the producer has room for them.
-    pub(super) fn is_held_back(&self) -> bool {
+    pub(super) fn waits_for_room(&self) -> bool {
         !self.waiting.is_empty() && (self.here.is_some() || !self.unanswered.is_empty())
     }
 

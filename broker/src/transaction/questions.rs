@@ -121,7 +121,7 @@ impl Questions {
                 client.channel.send_confirmed(question, Box::new(move || _ = sent.lock().insert(due.half)));
             }
         }
-        Ok(self.kept.lock().backlogs.values().any(Backlog::is_held_back))
+        Ok(self.kept.lock().backlogs.values().any(Backlog::waits_for_room))
     }
 
     /// The next check for which an addressee has room, with its half message.

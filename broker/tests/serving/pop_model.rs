@@ -37,7 +37,7 @@ type Position = (i32, i64);
 
 /// A message that a consumer holds.
 #[derive(Debug, Clone)]
-struct Held {
+struct InHand {
     message: Popped,
     until_ms: i64,
 }
@@ -47,7 +47,7 @@ struct Held {
 struct Group {
     name: &'static str,
     is_ordered: bool,
-    held: BTreeMap<Position, Held>,
+    in_hand: BTreeMap<Position, InHand>,
     done: BTreeSet<Position>,
     /// When the group last popped, hid or acknowledged a message.
     touched: BTreeMap<Position, i64>,
@@ -59,8 +59,8 @@ struct Group {
 
 impl Group {
     fn begin_again(&mut self, is_again: impl Fn(&Position) -> bool) {
-        let again = self.held.extract_if(.., |place, _| is_again(place));
-        self.stale.extend(again.map(|(_, held)| held.message));
+        let again = self.in_hand.extract_if(.., |place, _| is_again(place));
+        self.stale.extend(again.map(|(_, in_hand)| in_hand.message));
         self.done.retain(|place| !is_again(place));
         self.may_repeat.retain(|place| !is_again(place));
     }
@@ -73,7 +73,7 @@ impl Group {
             // An ordered group gets the messages behind an open one again.
             assert!(!was_done || may_repeat || self.is_ordered, "{place:?} was done: {self:?}");
             let until_ms = now_ms + INVISIBLE.as_millis() as i64;
-            let before = self.held.insert(place, Held { message: message.clone(), until_ms });
+            let before = self.in_hand.insert(place, InHand { message: message.clone(), until_ms });
             if let Some(before) = before {
                 assert!(before.until_ms <= now_ms || may_repeat, "{place:?} has two holders: {self:?}");
                 self.stale.push(before.message);
@@ -146,25 +146,25 @@ impl Run {
     }
 
     async fn answer(&mut self, which: usize) {
-        let count = self.groups[which].held.len() as u64;
+        let count = self.groups[which].in_hand.len() as u64;
         if count == 0 {
             return;
         }
         let nth = self.dice.below(count) as usize;
-        let (place, held) =
-            self.groups[which].held.iter().nth(nth).map(|(at, of)| (*at, of.clone())).expect("one");
+        let (place, in_hand) =
+            self.groups[which].in_hand.iter().nth(nth).map(|(at, of)| (*at, of.clone())).expect("one");
         let now_ms = self.now_ms();
         let is_ordered = self.groups[which].is_ordered;
         if self.dice.below(5) == 0 && !is_ordered {
             let ms = self.dice.below(15_000);
-            hide(&self.client, &held.message, Duration::from_millis(ms)).await;
-            if let Some(held) = self.groups[which].held.get_mut(&place) {
-                held.until_ms = now_ms + ms as i64;
+            hide(&self.client, &in_hand.message, Duration::from_millis(ms)).await;
+            if let Some(in_hand) = self.groups[which].in_hand.get_mut(&place) {
+                in_hand.until_ms = now_ms + ms as i64;
             }
         } else {
-            let code = acknowledge(&self.client, &held.message).await;
-            assert!(code == 0 || is_ordered, "{held:?}: {code}");
-            self.groups[which].held.remove(&place);
+            let code = acknowledge(&self.client, &in_hand.message).await;
+            assert!(code == 0 || is_ordered, "{in_hand:?}: {code}");
+            self.groups[which].in_hand.remove(&place);
             self.groups[which].done.insert(place);
         }
         self.groups[which].touched.insert(place, now_ms);
@@ -195,7 +195,7 @@ impl Run {
         let group = &mut self.groups[0];
         for offset in 0..offset {
             let place = (queue, offset);
-            group.stale.extend(group.held.remove(&place).map(|held| held.message));
+            group.stale.extend(group.in_hand.remove(&place).map(|in_hand| in_hand.message));
             group.done.insert(place);
             group.touched.insert(place, self.world.runtime.unix_ms());
         }
@@ -214,7 +214,7 @@ impl Run {
         }
         let group = &mut self.groups[0];
         let older = (0..offset).map(|offset| (queue, offset));
-        let delivered = group.held.keys().chain(&group.done).filter(|place| place.0 == queue);
+        let delivered = group.in_hand.keys().chain(&group.done).filter(|place| place.0 == queue);
         let position = delivered.map(|place| place.1 + 1).max().unwrap_or(0);
         if offset > position {
             group.begin_again(|place| place.0 == queue);
@@ -222,7 +222,7 @@ impl Run {
         } else {
             // After a crash the broker's position may be lower, and then this reset goes forward.
             if group.may_repeat.iter().any(|place| place.0 == queue && place.1 + 1 >= offset) {
-                group.held.retain(|place, _| place.0 != queue || place.1 >= offset);
+                group.in_hand.retain(|place, _| place.0 != queue || place.1 >= offset);
                 group.done.extend(older.clone());
                 group.may_repeat.extend(older);
             }
@@ -301,9 +301,9 @@ impl Run {
                 pass(Duration::from_secs(20)).await;
                 let mut got = self.pop(which, 32).await;
                 while got > 0 {
-                    while !self.groups[which].held.is_empty() {
-                        let (place, held) = self.groups[which].held.pop_first().expect("one");
-                        acknowledge(&self.client, &held.message).await;
+                    while !self.groups[which].in_hand.is_empty() {
+                        let (place, in_hand) = self.groups[which].in_hand.pop_first().expect("one");
+                        acknowledge(&self.client, &in_hand.message).await;
                         self.groups[which].done.insert(place);
                     }
                     got = self.pop(which, 32).await;

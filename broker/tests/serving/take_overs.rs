@@ -56,7 +56,7 @@ async fn says(trio: &Trio, number: usize, words: &str) {
 }
 
 /// Checks that a consumer at this offset gets no message, and is not moved on.
-async fn assert_held_up(consumer: &Client, offset: i64) {
+async fn assert_blocked(consumer: &Client, offset: i64) {
     let response = consumer.ask(RequestCode::PullMessage, &pull_header("G", "TopicA", 0, offset)).await;
     assert_eq!((response.code, response.body.len()), (1, 0), "{:?}", response.remark);
 }
@@ -86,7 +86,7 @@ async fn a_consumer_waits_at_old_damage_for_a_standby_that_is_down_also_after_a_
     trio.client(3).send("TopicA", 0, "it serves", "").await;
     for _ in 0..2 {
         sleep(LONG).await;
-        assert_held_up(&trio.client(3), 3).await;
+        assert_blocked(&trio.client(3), 3).await;
         trio.stop_one(3).await;
         trio.start_again(3).await;
     }
@@ -179,7 +179,7 @@ async fn what_a_superseded_standby_got_later_never_replaces_a_message_of_the_new
     trio.disk(3).damage(&segment(&trio, 3, 3), 500_000);
     trio.start_again(4).await;
     for _ in 0..3 {
-        assert_held_up(&consumer, 16).await;
+        assert_blocked(&consumer, 16).await;
     }
     trio.stop().await;
 }

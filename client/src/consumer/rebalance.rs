@@ -49,11 +49,12 @@ pub(crate) async fn run(consumer: Arc<Consumer>) {
 pub(crate) async fn lock_on(consumer: Arc<Consumer>) {
     loop {
         tokio::time::sleep(LOCK_EVERY).await;
-        let held: Vec<_> = consumer.held.lock().values().cloned().collect();
-        let brokers: BTreeSet<_> = held.iter().map(|assigned| assigned.queue.broker_name.clone()).collect();
+        let assignment: Vec<_> = consumer.assignment.lock().values().cloned().collect();
+        let brokers: BTreeSet<_> =
+            assignment.iter().map(|assigned| assigned.queue.broker_name.clone()).collect();
         for broker in brokers {
             let of_broker: Vec<_> =
-                held.iter().filter(|assigned| assigned.queue.broker_name == broker).cloned().collect();
+                assignment.iter().filter(|assigned| assigned.queue.broker_name == broker).cloned().collect();
             let queues = of_broker.iter().map(|assigned| (*assigned.queue).clone()).collect();
             match lock(&consumer, &broker, queues).await {
                 Ok(granted) => {
@@ -106,7 +107,7 @@ async fn rebalance_topic(consumer: &Arc<Consumer>, topic: &str) -> Result<bool, 
             allocate_averagely(&consumer.core.id, &members, &route.readable)
         }
     };
-    let change = difference(topic, &consumer.held.lock(), &wanted);
+    let change = difference(topic, &consumer.assignment.lock(), &wanted);
     // A stop can interrupt this, and a queue that is locked but not taken yet stays locked for a minute. Each queue that a
     // broadcasting consumer gives up writes its file.
     let at_once = if consumer.needs_lock() || consumer.file.is_some() { 1 } else { QUEUES_AT_ONCE };
@@ -168,11 +169,11 @@ pub(crate) async fn take(
     let assigned = Arc::new(Assigned::new(queue.clone(), offset));
     assigned.set_locked(locked_at);
     {
-        let mut held = consumer.held.lock();
-        if consumer.is_stopping() || held.contains_key(queue) {
+        let mut assignment = consumer.assignment.lock();
+        if consumer.is_stopping() || assignment.contains_key(queue) {
             return Ok(true);
         }
-        held.insert(queue.clone(), assigned.clone());
+        assignment.insert(queue.clone(), assigned.clone());
     }
     consumer.begin(queue, offset);
     tracing::debug!(group = consumer.group(), ?queue, offset, "queue taken");
@@ -190,7 +191,7 @@ pub(crate) fn start_pull(consumer: &Arc<Consumer>, assigned: &Arc<Assigned>) {
 
 /// Stops consuming a queue and sends its offset.
 pub(crate) async fn give_up(consumer: &Arc<Consumer>, queue: &MessageQueue) {
-    let Some(assigned) = consumer.held.lock().remove(queue) else { return };
+    let Some(assigned) = consumer.assignment.lock().remove(queue) else { return };
     assigned.drop_queue();
     consumer.failures.clear(&Work::Pull(queue.clone()));
     consumer.leave(queue).await;

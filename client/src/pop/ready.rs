@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::received::{HeldBack, Received};
+use super::received::{Postponed, Received};
 use crate::error::Error;
 
 #[derive(Debug, Default)]
 pub(super) struct Ready {
     /// What the application gets next.
     next: VecDeque<Result<Received, Error>>,
-    held_back: Vec<Rest>,
+    postponed: Vec<Rest>,
 }
 
 /// The rest of an ordered queue's delivery.
@@ -23,7 +23,7 @@ struct Rest {
     /// Whether each message before it is acknowledged.
     before: Vec<Arc<AtomicBool>>,
     /// Empty while a message before it changes their invisible time, and after that has failed.
-    messages: Arc<HeldBack>,
+    messages: Arc<Postponed>,
 }
 
 impl Ready {
@@ -42,13 +42,13 @@ impl Ready {
 
     /// Releases each rest whose earlier messages are acknowledged, and drops those that the broker may deliver again.
     pub(super) fn release(&mut self) {
-        self.held_back.retain(|rest| {
+        self.postponed.retain(|rest| {
             let messages = rest.messages.lock();
             let is_in_change = Arc::strong_count(&rest.messages) > 1;
             (is_in_change || !messages.is_empty()) && !messages.iter().any(Received::may_be_visible)
         });
         let is_free = |rest: &mut Rest| rest.before.iter().all(|is_done| is_done.load(Ordering::Acquire));
-        for rest in self.held_back.extract_if(.., is_free) {
+        for rest in self.postponed.extract_if(.., is_free) {
             self.next.extend(rest.messages.lock().drain(..).map(Ok));
         }
     }
@@ -58,13 +58,13 @@ impl Ready {
         let messages = self.next.iter().take(count).take_while(|item| item.is_ok()).count();
         let mut taken: Vec<Received> = self.next.drain(..messages.max(1)).collect::<Result<_, _>>()?;
         if is_ordered {
-            (0..taken.len()).for_each(|index| self.hold_back(index, &mut taken));
+            (0..taken.len()).for_each(|index| self.postpone(index, &mut taken));
         }
         Ok(taken)
     }
 
-    /// Holds back the other messages of the queue of `taken[index]`.
-    fn hold_back(&mut self, index: usize, taken: &mut [Received]) {
+    /// Postpones the other messages of the queue of `taken[index]`.
+    fn postpone(&mut self, index: usize, taken: &mut [Received]) {
         let mut messages = Vec::new();
         for item in std::mem::take(&mut self.next) {
             match item {
@@ -74,11 +74,11 @@ impl Ready {
         }
         let Some(first) = messages.first() else { return };
         let earlier: Vec<_> = taken.iter_mut().filter(|message| message.is_in_queue_of(first)).collect();
-        let mut rest = Rest { before: Vec::new(), messages: Arc::new(HeldBack::new(messages)) };
+        let mut rest = Rest { before: Vec::new(), messages: Arc::new(Postponed::new(messages)) };
         for message in earlier {
             rest.before.push(message.is_acknowledged.clone());
             message.behind = Arc::downgrade(&rest.messages);
         }
-        self.held_back.push(rest);
+        self.postponed.push(rest);
     }
 }

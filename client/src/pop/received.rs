@@ -34,12 +34,12 @@ pub struct Received {
     asked: Instant,
     invisible_time: Duration,
     pub(super) is_acknowledged: Arc<AtomicBool>,
-    /// The later messages of its ordered delivery, which the consumer holds back.
-    pub(super) behind: Weak<HeldBack>,
+    /// The later messages of its ordered delivery, which the consumer postpones.
+    pub(super) behind: Weak<Postponed>,
 }
 
 /// Messages of an ordered queue that wait for the acknowledgement of earlier ones.
-pub(super) type HeldBack = Mutex<Vec<Received>>;
+pub(super) type Postponed = Mutex<Vec<Received>>;
 
 impl Received {
     pub(super) fn new(
@@ -106,7 +106,7 @@ impl Received {
     }
 
     /// Hides the message for this long from now on: to gain time for it, or to have it delivered again sooner. Later messages of
-    /// an ordered queue that the consumer still holds back come sooner too, unless this one is acknowledged in time.
+    /// an ordered queue that the consumer still postpones come sooner too, unless this one is acknowledged in time.
     ///
     /// # Errors
     ///

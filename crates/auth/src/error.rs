@@ -54,7 +54,7 @@ pub enum AuthError {
 
     // Trireme's own
     #[error("too many failed attempts to sign in on this connection: try again in a moment")]
-    HeldUp,
+    TooManyAttempts,
     #[error("administration is allowed only from this machine (localAdminOnly)")]
     NotHere,
 

@@ -150,9 +150,9 @@ mod tests {
         for peers in ["", "n0", "n0-host", "n0-:1", "n0-h:0", "-h:1", "n0-h:1;n0-h:2", "n0-h:1;n1-h:1"] {
             assert_eq!(named(&keys(peers, "n0")), ["dLegerPeers"], "{peers}");
         }
-        let held = |group_version_max| named(&RaftKeys { group_version_max, ..keys(PEERS, "n0") });
-        assert_eq!(held(7), ["raftGroupVersionMax"]);
-        assert!(held(8).is_empty());
+        let with_max = |group_version_max| named(&RaftKeys { group_version_max, ..keys(PEERS, "n0") });
+        assert_eq!(with_max(7), ["raftGroupVersionMax"]);
+        assert!(with_max(8).is_empty());
         let mut all = keys(PEERS, "");
         all.group.clear();
         all.preferred_leaders = "n0;n9".to_owned();

@@ -261,11 +261,11 @@ impl Segments {
     /// Between the two a crash can leave stale bytes behind `position`, never a later segment.
     pub fn truncate(&self, position: u64) -> Result<(), DiskError> {
         let _naming = self.naming.lock();
-        self.truncate_held(position)
+        self.truncate_locked(position)
     }
 
     /// The same for a caller that holds `naming`.
-    fn truncate_held(&self, position: u64) -> Result<(), DiskError> {
+    fn truncate_locked(&self, position: u64) -> Result<(), DiskError> {
         if position < self.start() {
             return Err(self.out_of_range(position, 0));
         }
@@ -297,7 +297,7 @@ impl Segments {
     pub fn clear(&self) -> Result<(), DiskError> {
         // Another thread may create the first segment of an empty log meanwhile, and the log then begins there.
         let _naming = self.naming.lock();
-        self.truncate_held(self.start())
+        self.truncate_locked(self.start())
     }
 
     /// Creates the segment after the one that holds `position`, so that the writer does not wait for it; callable from any thread.

@@ -87,10 +87,10 @@ impl Consumption {
         match self {
             Self::Ordinary(deliveries) => deliveries.available(now_ms, end) > 0,
             Self::Ordered(queue) => {
-                let is_held =
+                let is_with_consumer =
                     queue.last.open().next().is_some_and(|first| first.held_by != Holder::SUSPENDED);
                 queue.first_open() < end
-                    && (queue.last.visible_ms() <= now_ms || is_held && queue.is_of(attempt))
+                    && (queue.last.visible_ms() <= now_ms || is_with_consumer && queue.is_of(attempt))
             }
         }
     }

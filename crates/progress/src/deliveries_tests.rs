@@ -139,7 +139,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct InHand {
     popped_ms: i64,
     visible_ms: i64,
 }
@@ -151,7 +151,7 @@ struct Model {
     /// The consumer offset in the log.
     committed: u64,
     name: QueueName,
-    held: BTreeMap<u64, Held>,
+    in_hand: BTreeMap<u64, InHand>,
     done: BTreeSet<u64>,
     /// Messages that were popped or done since the log got changes: a new leader may repeat these, and no others.
     recent: BTreeMap<u64, i64>,
@@ -202,7 +202,7 @@ proptest! {
         let name = QueueName { group: "G".into(), topic: "T".into(), queue: 0 };
         let mut now_ms = 100_000_i64;
         let mut model = Model {
-            deliveries: Deliveries::at(0, 0), kept: PersistedQueues::default(), committed: 0, name, held: BTreeMap::new(),
+            deliveries: Deliveries::at(0, 0), kept: PersistedQueues::default(), committed: 0, name, in_hand: BTreeMap::new(),
             done: BTreeSet::new(), recent: BTreeMap::new(), may_repeat: BTreeSet::new(), logged_ms: now_ms,
             ahead: BTreeSet::new(),
         };
@@ -213,8 +213,8 @@ proptest! {
                     for (offset, _) in pop(&mut model.deliveries, END, now_ms, count) {
                         let may_repeat = model.may_repeat.remove(&offset);
                         prop_assert!(!model.done.remove(&offset) || may_repeat, "{} was done", offset);
-                        let held = Held { popped_ms: now_ms, visible_ms: now_ms + 10 };
-                        let before = model.held.insert(offset, held);
+                        let in_hand = InHand { popped_ms: now_ms, visible_ms: now_ms + 10 };
+                        let before = model.in_hand.insert(offset, in_hand);
                         let is_free = before.is_none_or(|before| before.visible_ms <= now_ms);
                         prop_assert!(is_free || may_repeat, "{} has two holders", offset);
                         model.recent.insert(offset, now_ms);
@@ -222,22 +222,22 @@ proptest! {
                     // Two deliveries of one message never have the same identity.
                     now_ms += 1;
                 }
-                Step::Acknowledge(which) if !model.held.is_empty() => {
-                    let nth = which % model.held.len();
-                    let (offset, held) = model.held.iter().nth(nth).map(|(at, of)| (*at, *of)).unwrap();
-                    if model.deliveries.acknowledge(offset, held.popped_ms) == Known::IfOlder {
+                Step::Acknowledge(which) if !model.in_hand.is_empty() => {
+                    let nth = which % model.in_hand.len();
+                    let (offset, in_hand) = model.in_hand.iter().nth(nth).map(|(at, of)| (*at, *of)).unwrap();
+                    if model.deliveries.acknowledge(offset, in_hand.popped_ms) == Known::IfOlder {
                         model.deliveries.acknowledge_ahead(offset);
                     }
-                    model.held.remove(&offset);
+                    model.in_hand.remove(&offset);
                     model.done.insert(offset);
                     model.recent.insert(offset, now_ms);
                 }
-                Step::Hide(which, ms) if !model.held.is_empty() => {
-                    let count = model.held.len();
-                    let (offset, held) = model.held.iter_mut().nth(which % count).unwrap();
-                    held.visible_ms = now_ms + ms;
-                    if model.deliveries.hide(*offset, held.popped_ms, held.visible_ms) == Known::IfOlder {
-                        model.deliveries.answer_ahead(*offset, held.popped_ms, Answer::After(ms), now_ms);
+                Step::Hide(which, ms) if !model.in_hand.is_empty() => {
+                    let count = model.in_hand.len();
+                    let (offset, in_hand) = model.in_hand.iter_mut().nth(which % count).unwrap();
+                    in_hand.visible_ms = now_ms + ms;
+                    if model.deliveries.hide(*offset, in_hand.popped_ms, in_hand.visible_ms) == Known::IfOlder {
+                        model.deliveries.answer_ahead(*offset, in_hand.popped_ms, Answer::After(ms), now_ms);
                     }
                     model.recent.insert(*offset, now_ms);
                 }

@@ -13,7 +13,7 @@ const INVISIBLE_MS: i64 = 1_000;
 
 /// One message of the last delivery, as its consumer knows it.
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct InHand {
     offset: u64,
     count: u32,
     /// `None` once it is acknowledged.
@@ -27,7 +27,7 @@ struct Held {
 struct World {
     now_ms: i64,
     popped_ms: i64,
-    held: Vec<Held>,
+    in_hand: Vec<InHand>,
     /// The messages before this one are done.
     begin: u64,
     fifo: FifoQueue,
@@ -62,23 +62,23 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 impl World {
-    fn open(&self) -> impl Iterator<Item = &Held> {
-        self.held.iter().filter(|held| held.visible_ms.is_some())
+    fn open(&self) -> impl Iterator<Item = &InHand> {
+        self.in_hand.iter().filter(|in_hand| in_hand.visible_ms.is_some())
     }
 
     fn receive(&mut self) {
-        if self.open().any(|held| held.visible_ms > Some(self.now_ms)) || self.begin == END {
+        if self.open().any(|in_hand| in_hand.visible_ms > Some(self.now_ms)) || self.begin == END {
             return;
         }
         self.now_ms += 1;
         let (popped_ms, visible_ms) = (self.now_ms, self.now_ms + INVISIBLE_MS);
         let offsets: Vec<u64> = (self.begin..END).take(3).collect();
-        let held = |&offset: &u64| {
-            let before = self.held.iter().find(|held| held.offset == offset);
-            let count = before.map_or(0, |held| held.count + u32::from(held.is_attempt));
-            Held { offset, count, visible_ms: Some(visible_ms), is_leased: true, is_attempt: true }
+        let in_hand = |&offset: &u64| {
+            let before = self.in_hand.iter().find(|in_hand| in_hand.offset == offset);
+            let count = before.map_or(0, |in_hand| in_hand.count + u32::from(in_hand.is_attempt));
+            InHand { offset, count, visible_ms: Some(visible_ms), is_leased: true, is_attempt: true }
         };
-        self.held = offsets.iter().map(held).collect();
+        self.in_hand = offsets.iter().map(in_hand).collect();
         self.popped_ms = popped_ms;
 
         self.fifo.deliver((None, holder()), &offsets, popped_ms, visible_ms);
@@ -93,18 +93,19 @@ impl World {
     }
 
     fn answer(&mut self, nth: usize, answer: Answer, is_last: bool) {
-        let Some(held) = self.held.get_mut(nth) else { return };
-        let (offset, popped_ms) = (held.offset, self.popped_ms - i64::from(!is_last));
+        let Some(in_hand) = self.in_hand.get_mut(nth) else { return };
+        let (offset, popped_ms) = (in_hand.offset, self.popped_ms - i64::from(!is_last));
         let (visible_ms, verdict) = match answer {
             Answer::After(ms) => (Some(self.now_ms + ms), Verdict::Hide(offset, self.now_ms + ms)),
             Answer::Return => (Some(0), Verdict::Return(offset)),
             _ => (None, Verdict::Done(offset)),
         };
-        if is_last && held.visible_ms.is_some() {
-            *held = Held { visible_ms, is_leased: false, is_attempt: answer != Answer::Return, ..*held };
+        if is_last && in_hand.visible_ms.is_some() {
+            *in_hand =
+                InHand { visible_ms, is_leased: false, is_attempt: answer != Answer::Return, ..*in_hand };
         }
-        let first_open = self.open().next().map(|held| held.offset);
-        self.begin = first_open.unwrap_or_else(|| self.held[self.held.len() - 1].offset + 1);
+        let first_open = self.open().next().map(|in_hand| in_hand.offset);
+        self.begin = first_open.unwrap_or_else(|| self.in_hand[self.in_hand.len() - 1].offset + 1);
 
         let expected = if is_last { Answered::Done } else { Answered::TooLate };
         assert_eq!(self.fifo.last.answer(offset, popped_ms, answer, self.now_ms), expected);
@@ -121,18 +122,18 @@ impl World {
     fn check<A>(&self, first_open: u64, last: &OrderedDelivery<A>) {
         assert_eq!(first_open, self.begin);
         let open: Vec<_> = last.open().map(|message| (message.offset, message.count)).collect();
-        assert_eq!(open, self.open().map(|held| (held.offset, held.count)).collect::<Vec<_>>());
-        let visible_ms = self.open().filter_map(|held| held.visible_ms).max().unwrap_or(0);
+        assert_eq!(open, self.open().map(|in_hand| (in_hand.offset, in_hand.count)).collect::<Vec<_>>());
+        let visible_ms = self.open().filter_map(|in_hand| in_hand.visible_ms).max().unwrap_or(0);
         assert_eq!(last.visible_ms().max(self.now_ms), visible_ms.max(self.now_ms));
-        assert_eq!(last.is_leased(), self.open().any(|held| held.is_leased));
+        assert_eq!(last.is_leased(), self.open().any(|in_hand| in_hand.is_leased));
 
         let mut repeat = Repeat::new(holder(), self.now_ms);
         repeat.add(last.deliveries().map(|(message, delivery)| (message.offset, delivery)));
         if let Repeated::Again(again) = repeat.decide(true) {
             assert!(again.len() <= open.len());
-            for ((offset, delivery), held) in again.iter().zip(self.open()) {
-                assert_eq!((*offset, delivery.popped_ms), (held.offset, self.popped_ms));
-                assert!(held.is_leased && held.visible_ms > Some(self.now_ms));
+            for ((offset, delivery), in_hand) in again.iter().zip(self.open()) {
+                assert_eq!((*offset, delivery.popped_ms), (in_hand.offset, self.popped_ms));
+                assert!(in_hand.is_leased && in_hand.visible_ms > Some(self.now_ms));
             }
         }
     }

@@ -116,7 +116,7 @@ impl OwnedStore {
         // The mark of an unfinished restore is this owner's.
         let facts = Box::new(Facts { restoring: None, ..Facts::read(&self.disk, &self.config) });
         let (disk, config) = (Arc::clone(&self.disk), self.config.clone());
-        StoreDir { disk, config, lock: Some(self.held()), has_log_lock: true, facts }
+        StoreDir { disk, config, lock: Some(self.disk_lock()), has_log_lock: true, facts }
     }
 
     /// Lets another process have the store, once the stores that were opened from it are closed. The parts of a stopped broker may
@@ -125,13 +125,13 @@ impl OwnedStore {
         *self.lock.lock() = None;
     }
 
-    fn held(&self) -> DiskLock {
+    fn disk_lock(&self) -> DiskLock {
         self.lock.lock().clone().expect("a store is not opened after its release")
     }
 
     /// Opens the messages as a classic store, and recovers it.
     pub fn open_store(&self, hooks: Hooks) -> Result<Arc<MessageStore>, StoreError> {
-        MessageStore::open_locked(self.held(), self.config.clone(), Arc::clone(&self.disk), hooks)
+        MessageStore::open_locked(self.disk_lock(), self.config.clone(), Arc::clone(&self.disk), hooks)
     }
 
     /// Opens them on a log that Raft writes.
@@ -141,7 +141,7 @@ impl OwnedStore {
         hooks: Hooks,
     ) -> Result<Arc<MessageStore>, StoreError> {
         let (segments, disk) = (Arc::clone(segments), Arc::clone(&self.disk));
-        MessageStore::open_locked_on(self.held(), segments, self.config.clone(), disk, hooks)
+        MessageStore::open_locked_on(self.disk_lock(), segments, self.config.clone(), disk, hooks)
     }
 
     /// Deletes what the plan names. Either directory may be a mount point, so they stay.

@@ -20,7 +20,7 @@ use super::flow::Flow;
 use crate::error::{Error, Result};
 
 /// Bytes that one direction may hold while they are delayed.
-const HELD_BYTES_MAX: usize = 4 << 20;
+const DELAYED_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes of one read.
 const PIECE_BYTES: usize = 64 << 10;
@@ -160,27 +160,27 @@ async fn pump(
     mut flow: watch::Receiver<Flow>,
     mut dice: Dice,
 ) {
-    let mut held: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
-    let mut held_bytes = 0;
+    let mut delayed: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
+    let mut delayed_bytes = 0;
     let mut last_due = Instant::now();
     let mut open = true;
     let mut buffer = vec![0; PIECE_BYTES];
-    while open || !held.is_empty() {
+    while open || !delayed.is_empty() {
         let cut = flow.borrow().cut;
-        let due = held.front().map(|(due, _)| *due);
+        let due = delayed.front().map(|(due, _)| *due);
         tokio::select! {
-            read = from.read(&mut buffer), if open && held_bytes < HELD_BYTES_MAX => match read {
+            read = from.read(&mut buffer), if open && delayed_bytes < DELAYED_BYTES_MAX => match read {
                 Ok(0) | Err(_) => open = false,
                 Ok(bytes) => {
                     let holds = flow.borrow().holds(bytes, dice.roll());
                     last_due = last_due.max(Instant::now() + holds);
-                    held.push_back((last_due, buffer[..bytes].to_vec()));
-                    held_bytes += bytes;
+                    delayed.push_back((last_due, buffer[..bytes].to_vec()));
+                    delayed_bytes += bytes;
                 }
             },
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !cut => {
-                if let Some((_, piece)) = held.pop_front() {
-                    held_bytes -= piece.len();
+                if let Some((_, piece)) = delayed.pop_front() {
+                    delayed_bytes -= piece.len();
                     if to.write_all(&piece).await.is_err() {
                         return;
                     }

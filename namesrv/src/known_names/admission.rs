@@ -109,8 +109,10 @@ impl KnownNames {
                 None => holder.admit_successor(history, applicant, started, now),
             },
         };
-        if let (Some(holder), Admission::Refused(NameTaken::Held { .. } | NameTaken::Superseded { .. })) =
-            (holder, &admission)
+        if let (
+            Some(holder),
+            Admission::Refused(NameTaken::MasterRuns { .. } | NameTaken::Superseded { .. }),
+        ) = (holder, &admission)
         {
             holder.note_refusal(applicant.address, now);
         }
@@ -155,7 +157,7 @@ impl Holder {
         // A known rival asks every 2 s, and must not remove a master that pauses once. A Raft group replaces its own leader.
         let is_group = table.brokers.get(applicant.broker_name).is_some_and(|broker| broker.raft_group);
         if applicant.responding == Some(live.connection) || self.as_rival(applicant).is_some() || is_group {
-            return Some(Admission::Refused(NameTaken::Held { address: address.to_owned() }));
+            return Some(Admission::Refused(NameTaken::MasterRuns { address: address.to_owned() }));
         }
         let is_same_store = applicant.store == Some(self.store) && !applicant.is_copy;
         let within = if is_same_store { ORIGINAL_RESPONDS_WITHIN } else { RESPONDS_WITHIN };

@@ -22,9 +22,9 @@ pub(crate) struct DiskWaits {
 #[derive(Debug)]
 struct State {
     open: usize,
-    held_until: Instant,
-    /// The last term of `hold_once_in`.
-    held_in: u64,
+    deferred_until: Instant,
+    /// The last term of `defer_once_in`.
+    deferred_in: u64,
 }
 
 /// One wait. It ends when this is dropped.
@@ -36,7 +36,7 @@ pub(crate) struct DiskWait<'a> {
 
 impl DiskWaits {
     pub(crate) fn new(runtime: Runtime) -> Self {
-        let state = State { open: 0, held_until: runtime.now(), held_in: 0 };
+        let state = State { open: 0, deferred_until: runtime.now(), deferred_in: 0 };
         Self { runtime, state: Mutex::new(state) }
     }
 
@@ -45,29 +45,29 @@ impl DiskWaits {
         DiskWait { all: self, began: self.runtime.now() }
     }
 
-    /// Holds pre-votes back for this time from now, unless that was done in this term. A leader repeats a transfer that fails, and
+    /// Defers pre-votes for this time from now, unless that was done in this term. A leader repeats a transfer that fails, and
     /// only an election ends that.
-    pub(crate) fn hold_once_in(&self, term: u64, time: Duration) {
-        let held_in = std::mem::replace(&mut self.state.lock().held_in, term);
-        if held_in != term {
-            self.hold_for(time);
+    pub(crate) fn defer_once_in(&self, term: u64, time: Duration) {
+        let deferred_in = std::mem::replace(&mut self.state.lock().deferred_in, term);
+        if deferred_in != term {
+            self.defer_for(time);
         }
     }
 
-    fn hold_for(&self, time: Duration) {
+    fn defer_for(&self, time: Duration) {
         let mut state = self.state.lock();
-        state.held_until = state.held_until.max(self.runtime.now() + time);
+        state.deferred_until = state.deferred_until.max(self.runtime.now() + time);
     }
 
     pub(crate) fn holds_back_pre_votes(&self) -> bool {
         let state = self.state.lock();
-        state.open > 0 || self.runtime.now() < state.held_until
+        state.open > 0 || self.runtime.now() < state.deferred_until
     }
 }
 
 impl Drop for DiskWait<'_> {
     fn drop(&mut self) {
-        self.all.hold_for((self.all.runtime.now() - self.began).min(AFTERWARDS_MAX));
+        self.all.defer_for((self.all.runtime.now() - self.began).min(AFTERWARDS_MAX));
         self.all.state.lock().open -= 1;
     }
 }
@@ -96,9 +96,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_repeated_transfer_holds_pre_votes_back_only_once_in_a_term() {
         let waits = DiskWaits::new(Runtime::simulated(1, 0));
-        for (term, is_held) in [(3, true), (3, false), (4, true)] {
-            waits.hold_once_in(term, Duration::from_secs(1));
-            assert_eq!(waits.holds_back_pre_votes(), is_held);
+        for (term, is_deferred) in [(3, true), (3, false), (4, true)] {
+            waits.defer_once_in(term, Duration::from_secs(1));
+            assert_eq!(waits.holds_back_pre_votes(), is_deferred);
             sleep(Duration::from_secs(1)).await;
         }
     }

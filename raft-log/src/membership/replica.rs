@@ -416,7 +416,7 @@ impl Replica {
     /// Leaves the target of a leadership transfer the time to sync the last entries and its vote, if its disk is as slow as this one.
     pub(crate) fn await_transfer(&self) {
         let term = self.log.vote().map_or(0, |vote| vote.term);
-        self.disk_waits.hold_once_in(term, self.sync_time() * 2);
+        self.disk_waits.defer_once_in(term, self.sync_time() * 2);
     }
 
     fn is_within(&self, timeout: impl Fn(Timeouts) -> Duration) -> bool {

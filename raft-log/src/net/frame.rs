@@ -123,7 +123,7 @@ pub(crate) enum Control {
 
 /// The answer to a request for entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Held {
+pub(crate) enum EntriesAnswer {
     /// Raw frames follow, with this many bytes in all.
     Sound { bytes: u64 },
     /// The member had an entry there, and has no intact copy.
@@ -161,7 +161,7 @@ pub(crate) enum Controlled {
     Answer {
         bytes: u64,
     },
-    Entries(Held),
+    Entries(EntriesAnswer),
 }
 
 /// The outcome of a transfer of leadership.

@@ -10,7 +10,7 @@ use disk::Disk;
 use crate::membership::group_file::GroupFile;
 use crate::membership::mark_file::{LOG_CHECK, MarkFile};
 use crate::net::connection::Connection;
-use crate::net::frame::{Control, Controlled, FrameType, Held};
+use crate::net::frame::{Control, Controlled, EntriesAnswer, FrameType};
 use crate::net::handshake::{CallError, Caller, Channel, Refusal};
 use crate::net::snapshot::{RAW_BYTES_MAX, decode_raw, receive_state};
 use crate::storage::codec;
@@ -60,7 +60,7 @@ pub(crate) struct PeerLog {
     /// Why it cannot be reached. One repair tries that once.
     silence: Option<String>,
     applied: Window,
-    held: Window,
+    entries: Window,
 }
 
 /// Fetched bytes, and where they begin.
@@ -83,9 +83,9 @@ impl PeerLog {
     /// `acked` is the last index that the member's store acknowledged to this node.
     pub(crate) fn new(node: u64, member: Member, acked: Option<u64>) -> Self {
         let applied = Window::default();
-        let held = Window::default();
+        let entries = Window::default();
         let channel = Channel::Control;
-        Self { node, member, acked, channel, connection: None, silence: None, applied, held }
+        Self { node, member, acked, channel, connection: None, silence: None, applied, entries }
     }
 
     /// The members that this store has superseded, as long as its `log_check` is set.
@@ -136,7 +136,7 @@ impl PeerLog {
     }
 
     async fn offer(&mut self, caller: &Caller, pieces: &Pieces, here: Start) -> Result<Offer, Lack> {
-        if let Some(piece) = self.held.piece(pieces, here) {
+        if let Some(piece) = self.entries.piece(pieces, here) {
             return Ok((piece, false));
         }
         self.connect(caller).await?;
@@ -150,21 +150,21 @@ impl PeerLog {
             }
         };
         self.connect(caller).await?;
-        let held = self.fetch_held(here).await;
-        if held.is_err() {
+        let answered = self.fetch_entries(here).await;
+        if answered.is_err() {
             self.connection = None;
         }
         if let Some(before) = deleted_before {
-            return Err(Lack::Deleted { before, is_by_group: held.is_ok() });
+            return Err(Lack::Deleted { before, is_by_group: answered.is_ok() });
         }
-        match held {
-            Ok(Held::Sound { .. }) => {
-                self.held.piece(pieces, here).map(|piece| (piece, false)).ok_or(Lack::Differs)
+        match answered {
+            Ok(EntriesAnswer::Sound { .. }) => {
+                self.entries.piece(pieces, here).map(|piece| (piece, false)).ok_or(Lack::Differs)
             }
-            Ok(Held::Superseded) => Err(Lack::Superseded),
-            Ok(Held::Purged) => Err(Lack::Differs),
-            Ok(Held::NoCopy) => Err(Lack::NoCopy),
-            Ok(Held::Never { is_sure }) => Err(Lack::Never { is_sure }),
+            Ok(EntriesAnswer::Superseded) => Err(Lack::Superseded),
+            Ok(EntriesAnswer::Purged) => Err(Lack::Differs),
+            Ok(EntriesAnswer::NoCopy) => Err(Lack::NoCopy),
+            Ok(EntriesAnswer::Never { is_sure }) => Err(Lack::Never { is_sure }),
             Err(error) => Err(self.fall_silent(&error)),
         }
     }
@@ -210,19 +210,19 @@ impl PeerLog {
         Ok(self.applied.1.slice(..len))
     }
 
-    async fn fetch_held(&mut self, here: Start) -> Result<Held, CallError> {
+    async fn fetch_entries(&mut self, here: Start) -> Result<EntriesAnswer, CallError> {
         let connection = self.connection.as_mut().ok_or(CallError::Unexpected)?;
         let (frame, payload) =
             call(connection, &Control::Entries { after: here.last, position: here.position }).await?;
-        let (FrameType::Controlled, Ok(Controlled::Entries(held))) =
+        let (FrameType::Controlled, Ok(Controlled::Entries(answered))) =
             (frame, codec::decode("answer", &payload))
         else {
             return Err(CallError::Unexpected);
         };
-        if let Held::Sound { bytes } = held {
-            self.held = Window(here.position, receive_state(connection, bytes).await?.into());
+        if let EntriesAnswer::Sound { bytes } = answered {
+            self.entries = Window(here.position, receive_state(connection, bytes).await?.into());
         }
-        Ok(held)
+        Ok(answered)
     }
 }
 

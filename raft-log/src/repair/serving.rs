@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::error::LogError;
 use crate::membership::replica::Replica;
 use crate::net::connection::{Connection, Writer};
-use crate::net::frame::{Control, Controlled, FrameType, Held};
+use crate::net::frame::{Control, Controlled, EntriesAnswer, FrameType};
 use crate::net::handshake::CallError;
 use crate::net::snapshot::{RAW_BYTES_MAX, send_state, write_raw_frame};
 use crate::storage::codec;
@@ -45,20 +45,20 @@ pub(crate) struct Stock {
     /// Up to here it has had entries.
     pub(crate) had_end: u64,
     /// What it says of entries behind that.
-    pub(crate) beyond: Held,
+    pub(crate) beyond: EntriesAnswer,
 }
 
 impl Stock {
     /// That of a running replica, for a member whose entries follow the entry `after`.
     pub(crate) fn of(replica: &Replica, after: Option<EntryId>) -> Self {
         let log = &replica.log;
-        let never = Held::Never { is_sure: replica.eligibility.may_vote() && log.last().is_some() };
+        let never = EntriesAnswer::Never { is_sure: replica.eligibility.may_vote() && log.last().is_some() };
         let is_committed = |after: EntryId| log.committed().is_some_and(|last| last.index >= after.index);
         let (end, had_end, beyond) = match after {
-            Some(after) if log.purged() > Some(after) => (log.end(), 0, Held::Purged),
+            Some(after) if log.purged() > Some(after) => (log.end(), 0, EntriesAnswer::Purged),
             // A log that lacks an entry lacks all that follow it in another log.
             Some(after) if !log.holds(after).unwrap_or(true) => {
-                (0, 0, if is_committed(after) { Held::Superseded } else { never })
+                (0, 0, if is_committed(after) { EntriesAnswer::Superseded } else { never })
             }
             _ => (log.end(), log.end(), never),
         };
@@ -100,13 +100,13 @@ impl Stock {
     /// Sends the sound entries that begin at `position`, committed or not, or why there are none.
     pub(crate) async fn send_entries(&self, writer: &mut Writer, position: u64) -> Result<(), CallError> {
         let bytes = self.sound_from(position).map_err(|error| CallError::Failed(error.to_string()))?;
-        let held = match bytes.len() as u64 {
-            0 if position < self.had_end => Held::NoCopy,
+        let answered = match bytes.len() as u64 {
+            0 if position < self.had_end => EntriesAnswer::NoCopy,
             0 => self.beyond,
-            bytes => Held::Sound { bytes },
+            bytes => EntriesAnswer::Sound { bytes },
         };
         let answer =
-            codec::encode("answer", &Controlled::Entries(held)).map_err(|_| CallError::Unexpected)?;
+            codec::encode("answer", &Controlled::Entries(answered)).map_err(|_| CallError::Unexpected)?;
         writer.write(FrameType::Controlled, &answer).await?;
         send_state(writer, &bytes).await
     }

@@ -19,7 +19,7 @@ use crate::error::{GroupError, LogError};
 use crate::membership::greeting_limit::{ALL_MAX, GreetingLimit, NotGreeted};
 use crate::net::connection::Connection;
 use crate::net::facts::{FACTS_QUESTION, ask_peers};
-use crate::net::frame::{Control, Controlled, FrameType, Held};
+use crate::net::frame::{Control, Controlled, EntriesAnswer, FrameType};
 use crate::net::handshake::{
     CallError, Caller, Channel, HELLO_BYTES_MAX, Welcome, encode_first, receive_hello, within,
 };
@@ -243,7 +243,7 @@ impl Repair<'_> {
             applied_end: self.config.applied_end.max(self.log.manifest.first_position),
             had_end: had.map_or(self.log.found.end, |damage| damage.until),
             end: u64::MAX,
-            beyond: Held::Never { is_sure: false },
+            beyond: EntriesAnswer::Never { is_sure: false },
         };
         let facts = ReplicaFacts { activity: Activity::AwaitsRepair, ..facts.clone() };
         *self.shown.lock() = Some(Served { stock, members: members.clone(), facts });

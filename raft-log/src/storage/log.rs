@@ -249,7 +249,7 @@ impl Log {
         };
         disk::reached(disk::Rare::LogTruncation);
         self.flusher.flush()?;
-        let _held = self.checkpoints.forget_from(cut)?;
+        let _guard = self.checkpoints.forget_from(cut)?;
         self.durable_mark.lock().write(&cut.to_be_bytes(), true)?;
         self.segments.truncate(cut)?;
         self.flusher.rewind(cut);
@@ -370,7 +370,7 @@ impl Log {
     /// Removes all segments; the log goes on at `position`.
     fn clear(&self, position: u64) -> Result<(), LogError> {
         self.flusher.flush()?;
-        let _held = self.checkpoints.forget_from(0)?;
+        let _guard = self.checkpoints.forget_from(0)?;
         self.durable_mark.lock().write(&0_u64.to_be_bytes(), true)?;
         self.segments.clear()?;
         self.flusher.restart_at(position);

@@ -58,7 +58,7 @@ pub(crate) struct RecoveryCheckpoints {
 }
 
 /// No checkpoint is saved while this is held.
-pub(crate) struct Held<'a> {
+pub(crate) struct SaveGuard<'a> {
     _guard: MutexGuard<'a, BTreeMap<u64, u64>>,
 }
 
@@ -101,7 +101,7 @@ impl RecoveryCheckpoints {
 
     /// Removes, durably, every checkpoint that describes something behind `position`. None is saved until the returned guard is
     /// dropped.
-    pub(crate) fn forget_from(&self, position: u64) -> Result<Held<'_>, LogError> {
+    pub(crate) fn forget_from(&self, position: u64) -> Result<SaveGuard<'_>, LogError> {
         let mut kept = self.kept.lock();
         let gone: Vec<u64> =
             kept.iter().filter(|(_, end)| **end > position).map(|(segment, _)| *segment).collect();
@@ -113,7 +113,7 @@ impl RecoveryCheckpoints {
             let synced = self.disk.sync_dir(&self.directory);
             synced.map_err(|error| DiskError::io("sync", &self.directory, error))?;
         }
-        Ok(Held { _guard: kept })
+        Ok(SaveGuard { _guard: kept })
     }
 
     /// Removes all checkpoints of a log that does not run, durably.

@@ -36,13 +36,14 @@ pub(crate) fn stuck_queues(
         return Vec::new();
     }
     let is_orderly = property(ORDERLY) == "true";
-    let stuck = |(queue, held): (&MessageQueue, &ProcessQueueInfo)| {
-        let (locked, consumed) = (now - held.last_lock_timestamp, now - held.last_consume_timestamp);
-        let wrong = if is_orderly && !held.locked {
+    let stuck = |(queue, process_queue): (&MessageQueue, &ProcessQueueInfo)| {
+        let (locked, consumed) =
+            (now - process_queue.last_lock_timestamp, now - process_queue.last_consume_timestamp);
+        let wrong = if is_orderly && !process_queue.locked {
             format!("can't lock for a while, {locked}ms")
-        } else if is_orderly && held.droped && held.try_unlock_times > 0 {
-            format!("unlock {} times, still failed", held.try_unlock_times)
-        } else if !is_orderly && consumed > STUCK_MS && held.cached_msg_count > 0 {
+        } else if is_orderly && process_queue.droped && process_queue.try_unlock_times > 0 {
+            format!("unlock {} times, still failed", process_queue.try_unlock_times)
+        } else if !is_orderly && consumed > STUCK_MS && process_queue.cached_msg_count > 0 {
             format!("can't consume for a while, maybe blocked, {consumed}ms")
         } else {
             return None;
@@ -83,17 +84,21 @@ fn queues_text(info: &ConsumerRunningInfo, zone: &TimeZone) -> String {
         "\n\n#Consumer Offset#\n{:<64}  {:<32}  {:<4}  {:<20}\n",
         "#Topic", "#Broker Name", "#QID", "#Consumer Offset"
     );
-    for (queue, held) in &info.mq_table {
+    for (queue, process_queue) in &info.mq_table {
         let MessageQueue { topic, broker_name, queue_id } = queue;
-        text += &format!("{topic:<32}  {broker_name:<32}  {queue_id:<4}  {:<20}\n", held.commit_offset);
+        text +=
+            &format!("{topic:<32}  {broker_name:<32}  {queue_id:<4}  {:<20}\n", process_queue.commit_offset);
     }
     text += &format!(
         "\n\n#Consumer MQ Detail#\n{:<64}  {:<32}  {:<4}  {:<20}\n",
         "#Topic", "#Broker Name", "#QID", "#ProcessQueueInfo"
     );
-    for (queue, held) in &info.mq_table {
+    for (queue, process_queue) in &info.mq_table {
         let MessageQueue { topic, broker_name, queue_id } = queue;
-        text += &format!("{topic:<64}  {broker_name:<32}  {queue_id:<4}  {}\n", held_text(held, zone));
+        text += &format!(
+            "{topic:<64}  {broker_name:<32}  {queue_id:<4}  {}\n",
+            process_queue_text(process_queue, zone)
+        );
     }
     text += &format!(
         "\n\n#Consumer Pop Detail#\n{:<32}  {:<32}  {:<4}  {:<20}\n",
@@ -134,26 +139,26 @@ fn rates_text(info: &ConsumerRunningInfo) -> String {
     text
 }
 
-fn held_text(held: &ProcessQueueInfo, zone: &TimeZone) -> String {
+fn process_queue_text(process_queue: &ProcessQueueInfo, zone: &TimeZone) -> String {
     format!(
         "ProcessQueueInfo [commitOffset={}, cachedMsgMinOffset={}, cachedMsgMaxOffset={}, cachedMsgCount={}, \
          cachedMsgSizeInMiB={}, transactionMsgMinOffset={}, transactionMsgMaxOffset={}, transactionMsgCount={}, \
          locked={}, tryUnlockTimes={}, lastLockTimestamp={}, droped={}, lastPullTimestamp={}, \
          lastConsumeTimestamp={}]",
-        held.commit_offset,
-        held.cached_msg_min_offset,
-        held.cached_msg_max_offset,
-        held.cached_msg_count,
-        held.cached_msg_size_in_mi_b,
-        held.transaction_msg_min_offset,
-        held.transaction_msg_max_offset,
-        held.transaction_msg_count,
-        held.locked,
-        held.try_unlock_times,
-        time_digits(held.last_lock_timestamp, zone),
-        held.droped,
-        time_digits(held.last_pull_timestamp, zone),
-        time_digits(held.last_consume_timestamp, zone),
+        process_queue.commit_offset,
+        process_queue.cached_msg_min_offset,
+        process_queue.cached_msg_max_offset,
+        process_queue.cached_msg_count,
+        process_queue.cached_msg_size_in_mi_b,
+        process_queue.transaction_msg_min_offset,
+        process_queue.transaction_msg_max_offset,
+        process_queue.transaction_msg_count,
+        process_queue.locked,
+        process_queue.try_unlock_times,
+        time_digits(process_queue.last_lock_timestamp, zone),
+        process_queue.droped,
+        time_digits(process_queue.last_pull_timestamp, zone),
+        time_digits(process_queue.last_consume_timestamp, zone),
     )
 }
 
@@ -165,9 +170,9 @@ mod tests {
 
     #[test]
     fn a_queue_that_stands_still_is_told() {
-        let stuck = |held: ProcessQueueInfo, orderly: &str| {
+        let stuck = |process_queue: ProcessQueueInfo, orderly: &str| {
             let info = ConsumerRunningInfo {
-                mq_table: [(MessageQueue::new("T", "b", 0), held)].into(),
+                mq_table: [(MessageQueue::new("T", "b", 0), process_queue)].into(),
                 properties: [(TYPE, PUSH), (ORDERLY, orderly)]
                     .map(|(key, value)| (key.to_owned(), value.to_owned()))
                     .into(),
@@ -176,17 +181,17 @@ mod tests {
             stuck_queues("c", &info, 100_000).into_iter().map(|(_, text)| text).collect::<String>()
         };
         let queue = "c MessageQueue [topic=T, brokerName=b, queueId=0]";
-        let held = ProcessQueueInfo { cached_msg_count: 1, ..ProcessQueueInfo::default() };
+        let process_queue = ProcessQueueInfo { cached_msg_count: 1, ..ProcessQueueInfo::default() };
         let expected = format!("{queue} can't consume for a while, maybe blocked, 100000ms\n");
-        assert_eq!(stuck(held.clone(), "false"), expected);
-        assert_eq!(stuck(held, "true"), format!("{queue} can't lock for a while, 100000ms\n"));
+        assert_eq!(stuck(process_queue.clone(), "false"), expected);
+        assert_eq!(stuck(process_queue, "true"), format!("{queue} can't lock for a while, 100000ms\n"));
         assert_eq!(stuck(ProcessQueueInfo::default(), "false"), "");
     }
 
     /// Printed by RocketMQ 5.3.3.
     #[test]
     fn what_a_member_says_is_shown_in_rocketmqs_sections() {
-        let held = ProcessQueueInfo {
+        let process_queue = ProcessQueueInfo {
             commit_offset: 2,
             locked: true,
             last_lock_timestamp: 1_795_376_313_210,
@@ -194,7 +199,7 @@ mod tests {
             ..ProcessQueueInfo::default()
         };
         let info = ConsumerRunningInfo {
-            mq_table: [(MessageQueue::new("TopicA", "broker-a", 1), held)].into(),
+            mq_table: [(MessageQueue::new("TopicA", "broker-a", 1), process_queue)].into(),
             properties: [("language".to_owned(), "JAVA".to_owned())].into(),
             status_table: [(
                 "TopicA".to_owned(),

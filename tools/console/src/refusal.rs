@@ -59,7 +59,7 @@ mod tests {
             (AuthError::UserUnknown(name()), "Wrong credentials"),
             (AuthError::AccountUnknown(name()), "Wrong credentials"),
             (AuthError::AccountSignatureWrong(name()), "Wrong credentials"),
-            (AuthError::HeldUp, "Wrong credentials"),
+            (AuthError::TooManyAttempts, "Wrong credentials"),
             (AuthError::UserDisabled(name()), "Credentials refused"),
             (
                 AuthError::NoPolicy { subject: name(), resource: name(), ip, missing: Box::default() },

@@ -316,7 +316,7 @@ impl<'a> Reading<'a> {
         let read_error = stored.as_ref().err().map(ToString::to_string);
         let stored_ms = stored.ok().flatten();
         let age_ms = stored_ms.map(|stored_ms| (now_ms - stored_ms).max(0));
-        let held_ms = open.and_then(|open| open.held_since_ms).map_or(0, |since_ms| now_ms - since_ms);
+        let held_ms = open.and_then(|open| open.leased_since_ms).map_or(0, |since_ms| now_ms - since_ms);
         let lock = LockQueue {
             topic: name.into(),
             broker: (*parts.identity.broker).into(),

@@ -21,7 +21,7 @@ const STEP_BYTES: u64 = 4 << 20;
 const REST: u32 = 3;
 const REST_MAX: Duration = Duration::from_millis(100);
 /// The pause behind a segment that a reader holds.
-const HELD_REST: Duration = Duration::from_millis(100);
+const IN_USE_REST: Duration = Duration::from_millis(100);
 /// Each segment that waits is an open file. Further ones are released at once.
 const WAITING_MAX: usize = 256;
 
@@ -136,7 +136,7 @@ impl Work for ReleaseWork {
             let Some(released) = self.segments.release_part() else { return Next::Woken };
             let end = self.runtime.now();
             let rest = (end.saturating_duration_since(now) * REST).min(REST_MAX);
-            self.due = end + if released == Released::Nothing { HELD_REST } else { rest };
+            self.due = end + if released == Released::Nothing { IN_USE_REST } else { rest };
         }
         Next::At(self.due)
     }

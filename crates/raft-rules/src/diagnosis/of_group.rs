@@ -35,12 +35,12 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
             .or_else(|| too_few_voters(own));
     }
     // The record of another group prevents no election. It explains why the peers have other stores.
-    let is_held_up = |one: &&ReplicaFacts| {
+    let is_hindered = |one: &&ReplicaFacts| {
         one.activity == Activity::Elected
             || !group.emptied.is_empty()
             || !matches!(one.objection, Some((_, Objection::AnotherGroup { .. })))
     };
-    if let Some(refused) = view.all().filter(is_held_up).find_map(name_refused) {
+    if let Some(refused) = view.all().filter(is_hindered).find_map(name_refused) {
         return Some(refused);
     }
     let Some(best) = group.holders.first().filter(|one| !has_lost(one)) else {

@@ -55,7 +55,7 @@ impl Connection {
             });
         }
         drop(outgoing);
-        self.flush_held(&mut self.writing.lock())
+        self.flush_locked(&mut self.writing.lock())
     }
 
     /// Ends a batch of writes: writes the queued bytes, unless the task is about to, or has to be woken anyway.
@@ -68,7 +68,7 @@ impl Connection {
         if outgoing.phase == Phase::Open && !outgoing.paused {
             drop(outgoing);
             if let Some(mut writing) = self.writing.try_lock()
-                && matches!(self.flush_held(&mut writing), Flush::Empty(_))
+                && matches!(self.flush_locked(&mut writing), Flush::Empty(_))
             {
                 return;
             }
@@ -82,7 +82,7 @@ impl Connection {
         }
     }
 
-    fn flush_held(&self, writing: &mut Writing) -> Flush {
+    fn flush_locked(&self, writing: &mut Writing) -> Flush {
         let Some(socket) = &writing.socket else { return Flush::Failed(io::ErrorKind::NotConnected.into()) };
         loop {
             if writing.batch.is_empty() {

@@ -93,7 +93,7 @@ pub(crate) struct Completion {
 }
 
 /// A visible put that waits for the slave.
-struct Held {
+struct UnreplicatedPut {
     end: u64,
     deadline: Instant,
     completion: Completion,
@@ -114,7 +114,7 @@ pub(crate) struct GroupCommit {
 struct Waits {
     mode: Replication,
     replicated: u64,
-    held: VecDeque<Held>,
+    puts: VecDeque<UnreplicatedPut>,
     /// Since when the slave owes an acknowledgement.
     silent_since: Option<Instant>,
 }
@@ -123,7 +123,7 @@ impl Waits {
     /// The position of the oldest put that waits for a slave which does not hang.
     fn unreplicated(&self, now: Instant) -> Option<u64> {
         let hangs = self.silent_since.is_some_and(|since| now >= since + SLAVE_HANGS_AFTER);
-        self.held.front().filter(|_| !hangs)?.completion.result.physical_offsets.first().copied()
+        self.puts.front().filter(|_| !hangs)?.completion.result.physical_offsets.first().copied()
     }
 }
 
@@ -136,7 +136,7 @@ impl std::fmt::Debug for GroupCommit {
 impl GroupCommit {
     pub(crate) fn new(end: LogEnd) -> Self {
         let waits =
-            Waits { mode: Replication::Off, replicated: 0, held: VecDeque::new(), silent_since: None };
+            Waits { mode: Replication::Off, replicated: 0, puts: VecDeque::new(), silent_since: None };
         Self {
             pending: Mutex::default(),
             applying: Mutex::new(end),
@@ -193,9 +193,9 @@ impl GroupCommit {
                 completion.done.done(Err(StoreError::Failed));
             }
         }
-        let held: Vec<_> = self.replication.lock().held.drain(..).collect();
-        for held in held {
-            held.completion.done.done(Err(StoreError::Failed));
+        let puts: Vec<_> = self.replication.lock().puts.drain(..).collect();
+        for put in puts {
+            put.completion.done.done(Err(StoreError::Failed));
         }
     }
 }
@@ -260,9 +260,9 @@ impl StoreState {
     }
 
     /// Answers puts that no longer wait for the slave.
-    fn release(&self, released: Vec<Held>, status: PutStatus, now: Instant) {
+    fn release(&self, released: Vec<UnreplicatedPut>, status: PutStatus, now: Instant) {
         if !released.is_empty() {
-            released.into_iter().for_each(|held| self.answer(held.completion, status, now));
+            released.into_iter().for_each(|put| self.answer(put.completion, status, now));
             self.move_window(|_| {});
         }
     }
@@ -358,7 +358,7 @@ impl StoreState {
                     Requester::Producer => deadline,
                     Requester::Other => deadline.min(completion.began + OTHERS_WAIT_MAX),
                 };
-                waits.held.push_back(Held { end, deadline, completion });
+                waits.puts.push_back(UnreplicatedPut { end, deadline, completion });
                 waits.silent_since.get_or_insert(now);
                 return;
             }
@@ -378,26 +378,26 @@ impl StoreState {
     /// A slave has everything before `position`.
     pub(crate) fn replicated(&self, position: u64) {
         let now = self.now();
-        let released: Vec<Held> = {
+        let released: Vec<UnreplicatedPut> = {
             let mut waits = self.group_commit.replication.lock();
-            let count = waits.held.partition_point(|held| held.end <= position);
+            let count = waits.puts.partition_point(|put| put.end <= position);
             if position > waits.replicated {
                 waits.replicated = position;
-                waits.silent_since = (count < waits.held.len()).then_some(now);
+                waits.silent_since = (count < waits.puts.len()).then_some(now);
             }
-            waits.held.drain(..count).collect()
+            waits.puts.drain(..count).collect()
         };
         self.release(released, PutStatus::Ok, now);
     }
 
     /// Sets whether puts wait for a slave. Puts that wait already are answered by the new mode.
     pub(crate) fn set_replication(&self, mode: Replication) {
-        let released: Vec<Held> = {
+        let released: Vec<UnreplicatedPut> = {
             let mut waits = self.group_commit.replication.lock();
             waits.mode = mode;
             waits.silent_since = None;
             if mode != Replication::Awaited {
-                waits.held.drain(..).collect()
+                waits.puts.drain(..).collect()
             } else {
                 // The next slave need not have what the last one had.
                 waits.replicated = 0;
@@ -428,15 +428,15 @@ impl StoreState {
         for completion in late {
             self.answer(completion, PutStatus::FlushDiskTimeout, now);
         }
-        let held: Vec<Held> = {
+        let puts: Vec<UnreplicatedPut> = {
             let mut waits = self.group_commit.replication.lock();
-            let mut all = Vec::from(std::mem::take(&mut waits.held));
-            let expired = all.extract_if(.., |held| held.deadline <= now).collect();
+            let mut all = Vec::from(std::mem::take(&mut waits.puts));
+            let expired = all.extract_if(.., |put| put.deadline <= now).collect();
             is_waiting |= !all.is_empty();
-            waits.held = all.into();
+            waits.puts = all.into();
             expired
         };
-        self.release(held, PutStatus::FlushSlaveTimeout, now);
+        self.release(puts, PutStatus::FlushSlaveTimeout, now);
         if self.group_commit.waiting_sends() > 0 {
             is_waiting = true;
             self.move_window(|_| {});
@@ -446,9 +446,9 @@ impl StoreState {
     }
 
     /// Answers the puts that wait for a slave, because the store closes.
-    pub(crate) fn release_held(&self) {
-        let held: Vec<Held> = self.group_commit.replication.lock().held.drain(..).collect();
-        self.release(held, PutStatus::FlushSlaveTimeout, self.now());
+    pub(crate) fn release_unreplicated(&self) {
+        let puts: Vec<UnreplicatedPut> = self.group_commit.replication.lock().puts.drain(..).collect();
+        self.release(puts, PutStatus::FlushSlaveTimeout, self.now());
     }
 }
 

@@ -117,7 +117,7 @@ struct Gathering<'a> {
     /// The last message that was considered, whether it passed the filters or not.
     last_physical: Option<u64>,
     /// A delayed message was not due. None behind it is delivered now, whatever its unit says.
-    is_held_up: bool,
+    is_blocked: bool,
     /// The status if nothing is found.
     status: GetStatus,
 }
@@ -141,7 +141,7 @@ impl<'a> Gathering<'a> {
             bytes: 0,
             shown_end: 0,
             last_physical: None,
-            is_held_up: false,
+            is_blocked: false,
             status: GetStatus::NoMatchedMessage,
         }
     }
@@ -244,8 +244,8 @@ impl<'a> Gathering<'a> {
         }
         self.last_physical = Some(unit.physical_offset);
         let has_tag = self.request.tags.is_none_or(|is_wanted| is_wanted(unit.tags_code));
-        let is_refused = !has_tag && (self.is_held_up || self.read.is_tag_certain(offset, units));
-        self.is_held_up |= !has_tag && self.read.queue.is_schedule();
+        let is_refused = !has_tag && (self.is_blocked || self.read.is_tag_certain(offset, units));
+        self.is_blocked |= !has_tag && self.read.queue.is_schedule();
         if is_refused || has_passed == Some(false) {
             return Ok(offset + 1);
         }

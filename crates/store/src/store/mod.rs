@@ -84,7 +84,7 @@ impl MessageStore {
         if let Some(writer) = &self.writer {
             writer.flush.flush()?;
         }
-        self.state.release_held();
+        self.state.release_unreplicated();
         self.maintenance.close()?;
         let (disk, root) = (&self.state.disk, &self.state.config.root);
         if self.writer.is_some() && self.maintenance.is_close_short() {

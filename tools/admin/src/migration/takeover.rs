@@ -149,12 +149,12 @@ mod tests {
         Process { keys, log: Some(100..900), holdings: Some(holdings), ..Process::default() }
     }
 
-    fn held(process: &mut Process) -> &mut Holdings {
+    fn holdings(process: &mut Process) -> &mut Holdings {
         process.holdings.as_mut().unwrap()
     }
 
     fn set_offset(process: &mut Process, offset: i64) {
-        held(process).offsets.offset_table = [("T@G".to_owned(), [(0, offset)].into())].into();
+        holdings(process).offsets.offset_table = [("T@G".to_owned(), [(0, offset)].into())].into();
     }
 
     #[test]
@@ -182,13 +182,13 @@ mod tests {
         stops("log was not compared", |slave| slave.log = None);
         stops("fileReservedTime=720", |slave| slave.keys.as_mut().unwrap().insert("fileReservedTime", "72"));
         stops("without an account", |slave| slave.keys.as_mut().unwrap().insert("aclEnable", "false"));
-        stops("outdated: T.", |slave| held(slave).topics.topic_config_table.clear());
-        stops("outdated: G.", |slave| held(slave).groups.subscription_group_table.clear());
-        stops("too high: T@G.", |slave| held(slave).offsets.offset_table.clear());
+        stops("outdated: T.", |slave| holdings(slave).topics.topic_config_table.clear());
+        stops("outdated: G.", |slave| holdings(slave).groups.subscription_group_table.clear());
+        stops("too high: T@G.", |slave| holdings(slave).offsets.offset_table.clear());
         stops("too high: T@G.", |slave| set_offset(slave, 16));
-        stops("account operator", |slave| held(slave).accounts = Some(PlainAcl::default().listed()));
-        stops("missing: bob", |slave| held(slave).users.clear());
-        stops("not connected", |slave| held(slave).is_cut_off = true);
+        stops("account operator", |slave| holdings(slave).accounts = Some(PlainAcl::default().listed()));
+        stops("missing: bob", |slave| holdings(slave).users.clear());
+        stops("not connected", |slave| holdings(slave).is_cut_off = true);
         stops("tables were not compared", |slave| slave.holdings = None);
     }
 }

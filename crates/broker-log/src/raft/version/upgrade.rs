@@ -57,10 +57,10 @@ impl RaftReplica {
     /// Warns an operator who may rely on a rollback that is no longer possible, or soon will not be.
     pub(in crate::raft) fn warn_of_version(&self) {
         let version = self.group_version();
-        let held = version_max(&self.config.get().raft);
-        if version > held {
+        let allowed = version_max(&self.config.get().raft);
+        if version > allowed {
             tracing::warn!(
-                "raftGroupVersionMax is {held}, but the group has version {version} already, and cannot go back. Remove that key: with \
+                "raftGroupVersionMax is {allowed}, but the group has version {version} already, and cannot go back. Remove that key: with \
                  it, this replica would not rejoin with an empty store"
             );
         } else if !self.has_served_version() && !self.addresses.is_empty() {

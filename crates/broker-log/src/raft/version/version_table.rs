@@ -39,7 +39,7 @@ impl VersionTable {
 pub(in crate::raft) fn version_max(keys: &RaftKeys) -> GroupVersion {
     match keys.group_version_max {
         0 => GroupVersion::LATEST,
-        held => GroupVersion(held).min(GroupVersion::LATEST),
+        allowed => GroupVersion(allowed).min(GroupVersion::LATEST),
     }
 }
 

@@ -20,7 +20,7 @@ const NOTICED: u64 = SECOND;
 /// The messages of one lite topic that one pop returned.
 struct Delivery<'a> {
     pop: &'a Operation,
-    messages: Vec<Held<'a>>,
+    messages: Vec<InHand<'a>>,
     /// The heartbeats that confirmed it, in their order.
     renewals: Vec<&'a Operation>,
     /// When its consumer began to end its leases.
@@ -28,7 +28,7 @@ struct Delivery<'a> {
 }
 
 /// One of them, with the consumer's requests about it.
-struct Held<'a> {
+struct InHand<'a> {
     position: u64,
     hide: Option<&'a Operation>,
     /// Also the request that gives it up.
@@ -45,17 +45,18 @@ impl Delivery<'_> {
     }
 
     fn has(&self, position: u64) -> bool {
-        self.messages.iter().any(|held| held.position == position)
+        self.messages.iter().any(|in_hand| in_hand.position == position)
     }
 
     /// Whether its consumer had not yet released it at this time, and one of its messages may be unacknowledged.
     fn is_open(&self, at: u64) -> bool {
         let is_done = |done: &Operation| done.outcome == Outcome::Ok && returned(done) < at;
-        at <= self.released && !self.messages.iter().all(|held| held.acknowledgement.is_some_and(is_done))
+        at <= self.released
+            && !self.messages.iter().all(|in_hand| in_hand.acknowledgement.is_some_and(is_done))
     }
 
     fn hides(&self) -> impl Iterator<Item = &Operation> {
-        self.messages.iter().filter_map(|held| held.hide)
+        self.messages.iter().filter_map(|in_hand| in_hand.hide)
     }
 
     /// The lite topic has no other delivery before this time.
@@ -68,16 +69,16 @@ impl Delivery<'_> {
             }
         }
         let (mut latest, mut suspended) = (0, u64::MAX);
-        for held in &self.messages {
+        for in_hand in &self.messages {
             let mut until = leased;
-            if let Some(hide) = held.hide
+            if let Some(hide) = in_hand.hide
                 && let Call::Light(LightCall::Hide { hidden_ms, is_suspension, .. }) = hide.call
             {
                 let asked = (hide.invoked + 1_000 * hidden_ms).saturating_sub(ROUNDING);
                 until = if hide.outcome == Outcome::Ok { asked } else { until.min(asked) };
                 suspended = if is_suspension { suspended.min(asked) } else { suspended };
             }
-            latest = latest.max(held.acknowledgement.map_or(until, |done| until.min(done.invoked)));
+            latest = latest.max(in_hand.acknowledgement.map_or(until, |done| until.min(done.invoked)));
         }
         latest.min(suspended).min(self.released)
     }
@@ -130,9 +131,9 @@ impl<'a> GroupHistory<'a> {
                             });
                         }
                         let (index, position) = (of_queue.len() - 1, message.position);
-                        let held = &mut of_queue[index].messages;
-                        places.insert((operation.process, position), (message.queue, index, held.len()));
-                        held.push(Held { position, hide: None, acknowledgement: None });
+                        let in_hand = &mut of_queue[index].messages;
+                        places.insert((operation.process, position), (message.queue, index, in_hand.len()));
+                        in_hand.push(InHand { position, hide: None, acknowledgement: None });
                     }
                 }
                 Call::Light(
@@ -304,7 +305,7 @@ impl<'a> GroupHistory<'a> {
     /// A message does not come again once it and those before it in its delivery are acknowledged.
     fn check_done(&self, queue: u32, delivery: &Delivery<'_>, later: &[Delivery<'_>], finding: &mut Finding) {
         let (mut done_at, mut is_excused) = (0, false);
-        for Held { position, acknowledgement, .. } in &delivery.messages {
+        for InHand { position, acknowledgement, .. } in &delivery.messages {
             let Some(done) = acknowledgement.filter(|done| done.outcome == Outcome::Ok) else { return };
             done_at = returned(done).max(done_at);
             is_excused |= self.incidents.classic_may_forget(returned(done), u64::MAX);
@@ -364,7 +365,7 @@ impl<'a> GroupHistory<'a> {
             let is_leased = |one: &Delivery<'_>| {
                 let heartbeats = self.heartbeats.get(&one.pop.process).filter(|_| !one.renewals.is_empty());
                 // A message stays hidden for less than that when its consumer fails to give it up.
-                let failed = one.messages.iter().filter_map(|held| held.acknowledgement);
+                let failed = one.messages.iter().filter_map(|in_hand| in_hand.acknowledgement);
                 let failed = failed.filter(|done| self.group.is_push && done.outcome != Outcome::Ok);
                 heartbeats.into_iter().flatten().copied().chain(failed).any(may_renew)
             };
