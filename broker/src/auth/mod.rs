@@ -30,7 +30,7 @@ pub(crate) use feature::AuthFeature;
 pub(crate) use guard::{AuthGuard, GuardParts};
 pub(crate) use oversized_account::OversizedAccount;
 pub(crate) use policies::{PolicyChange, PolicyTable};
-pub(crate) use route_deletion::NameServers;
+pub(crate) use route_deletion::NameServerRelay;
 pub(crate) use users::{UserChange, UserTable};
 
 use crate::log::BrokerLog;
@@ -49,7 +49,7 @@ pub(crate) struct AuthRequests {
     pub(crate) identity: crate::config::Identity,
     pub(crate) configured: Arc<ConfiguredUsers>,
     pub(crate) replicas: OtherReplicas,
-    pub(crate) name_servers: NameServers,
+    pub(crate) name_servers: NameServerRelay,
     pub(crate) runtime: runtime::Runtime,
 }
 

@@ -21,13 +21,13 @@ use crate::request::{Answer, Request, success};
 const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The way to this broker's name servers.
-pub(crate) struct NameServers {
+pub(crate) struct NameServerRelay {
     client: RemotingClient,
     config: Arc<LiveConfig>,
     network: Network,
 }
 
-impl NameServers {
+impl NameServerRelay {
     pub(crate) fn new(config: Arc<LiveConfig>, network: Network) -> Self {
         let client = RemotingClient::new(config.get().client_config(), network.clone(), Arc::new(NoRequests));
         Self { client, config, network }

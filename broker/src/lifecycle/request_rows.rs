@@ -282,7 +282,7 @@ fn auth_requests(parts: &BrokerParts) -> Arc<AuthRequests> {
         guard: parts.guard.clone(),
         identity: parts.identity.clone(),
         configured: Arc::clone(&parts.configured_users),
-        name_servers: auth::NameServers::new(Arc::clone(&parts.config), parts.network.clone()),
+        name_servers: auth::NameServerRelay::new(Arc::clone(&parts.config), parts.network.clone()),
         replicas: OtherReplicas::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
         runtime: parts.runtime.clone(),
     })

@@ -1,6 +1,6 @@
 //! Tells the messages of a purged topic from those of the next topic of its name (docs/adr/0111-purged-topics.md).
 //!
-//! Always true: a message counts as purged only while the log has a record that says so, behind the message. No clock and no table
+//! Always true: a message counts as purged only while the log has a record that says so, after the message. No clock and no table
 //! decides, so every replica, slave and recovery agrees, and a log that loses its end discards no later message.
 
 use std::collections::HashMap;
@@ -171,7 +171,7 @@ impl MessageWriter {
         topic: &str,
         began: u64,
     ) -> Result<(), BrokerError> {
-        // The order matters: a topic that is missing after the end was read gets its next message behind that end.
+        // The order matters: a topic that is missing after the end was read gets its next message after that end.
         let end = self.store.applied();
         let before = if topics.get(topic).is_none() { end } else { began };
         let purge = Purge { topic: topic.to_owned(), before };

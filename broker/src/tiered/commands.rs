@@ -43,7 +43,7 @@ enum Action {
     /// For all topics, if the name is empty.
     Undelete(String),
     CopyDeleted(String),
-    TakeOver,
+    ClaimPrefix,
 }
 
 /// The fields `action`, `id`, `apply` and `topic` describe the command; `continues` marks a repetition.
@@ -52,7 +52,7 @@ pub(super) async fn serve(commands: Arc<Commands>, request: Request) -> Answer {
         "shorten" => Action::Shorten,
         "undelete" => Action::Undelete(request.field("topic").unwrap_or_default()),
         "copyDeleted" => Action::CopyDeleted(request.field("topic")?),
-        "takeOver" => Action::TakeOver,
+        "takeOver" => Action::ClaimPrefix,
         other => {
             let (value, allowed) =
                 (other.chars().take(64).collect(), "shorten, undelete, copyDeleted or takeOver");
@@ -118,7 +118,7 @@ impl Commands {
                 Action::Shorten => commands.shorten(applies).await,
                 Action::Undelete(topic) => commands.undelete(&topic, applies).await,
                 Action::CopyDeleted(topic) => commands.copy_deleted(&topic, applies).await,
-                Action::TakeOver => commands.leader.lock().await.take_over(applies).await,
+                Action::ClaimPrefix => commands.leader.lock().await.take_over(applies).await,
             }
         };
         Ok(running.insert((id, threads.run(run).boxed().shared())).1.clone())

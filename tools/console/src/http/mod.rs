@@ -6,13 +6,13 @@ mod audit;
 mod browsers;
 mod gate;
 mod hurried;
-mod question;
+mod query_string;
 mod server;
 mod users;
 mod users_file;
 mod web;
 
 pub(crate) use gate::{Gate, SignOnProxy};
-pub(crate) use question::Question;
+pub(crate) use query_string::QueryString;
 pub(crate) use server::Server;
 pub(crate) use users::Users;

@@ -29,7 +29,7 @@ use crate::http::audit;
 use crate::http::browsers::{Browser, Browsers, Room};
 use crate::http::gate::{self, Gate};
 use crate::http::hurried::Hurried;
-use crate::http::question::Question;
+use crate::http::query_string::QueryString;
 use crate::http::users::Users;
 use crate::http::web;
 use crate::pages;
@@ -157,7 +157,7 @@ impl Desk {
             (&Method::GET, Some("session")) => self.session(&request, client),
             (&Method::GET, Some(question)) => {
                 let user = self.gate.user(request.headers(), client, Instant::now())?;
-                let values = Question::parse(request.uri().query().unwrap_or_default());
+                let values = QueryString::parse(request.uri().query().unwrap_or_default());
                 let _work = browser.work();
                 self.show(user.role, question, &values).instrument(audit::of_user(&user.name, client)).await
             }
@@ -177,7 +177,7 @@ impl Desk {
         }
     }
 
-    async fn show(&self, role: Role, question: &str, values: &Question) -> Result<Answer, ConsoleError> {
+    async fn show(&self, role: Role, question: &str, values: &QueryString) -> Result<Answer, ConsoleError> {
         if !pages::FOR_OBSERVERS.contains(&question) {
             if role < Role::Reader {
                 audit::refused(question, &values.fields());

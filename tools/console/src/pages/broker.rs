@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::overview::{TieredProcess, group_addresses, tiered, topic_count};
 use crate::pages::sorting::{Key, sort};
 use crate::pages::topics::{Kind, own_names};
@@ -38,7 +38,11 @@ struct Topic {
     statistics: Option<Statistics>,
 }
 
-pub(super) async fn show(console: &Console, role: Role, values: &Question) -> Result<Broker, ConsoleError> {
+pub(super) async fn show(
+    console: &Console,
+    role: Role,
+    values: &QueryString,
+) -> Result<Broker, ConsoleError> {
     let (name, watched) = (values.need("name")?, &console.watched);
     let cluster = watched.current_cluster()?;
     let unknown = || ConsoleError::Unknown { what: "broker", name: name.to_owned() };

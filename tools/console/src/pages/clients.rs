@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::members::{self, Members};
 use crate::pages::sorting::{Key, sort};
 use crate::pages::topics::contains;
@@ -29,7 +29,10 @@ pub(super) struct Consumers {
 }
 
 /// The groups that may have members: all but those that had none at the last poll.
-pub(super) async fn consumers(console: &Console, values: &Question) -> Result<Rows<Consumers>, ConsoleError> {
+pub(super) async fn consumers(
+    console: &Console,
+    values: &QueryString,
+) -> Result<Rows<Consumers>, ConsoleError> {
     let list = console.directory.groups(&console.session).await?;
     let mut late = list.late.clone();
     let brokers = &all_brokers(console, &*console.directory.masters(&console.session).await?);
@@ -81,7 +84,10 @@ impl Producer {
 }
 
 /// The producers of all brokers, each once.
-pub(super) async fn producers(console: &Console, values: &Question) -> Result<Rows<Producer>, ConsoleError> {
+pub(super) async fn producers(
+    console: &Console,
+    values: &QueryString,
+) -> Result<Rows<Producer>, ConsoleError> {
     let brokers = all_brokers(console, &*console.directory.masters(&console.session).await?);
     let answers = ask_all(brokers, |(broker, address)| async move {
         let (request, mut late) =

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::sorting::{Key, sort};
 use crate::pages::topics::{contains, statistics, stats_of};
 use crate::pages::{Rows, all_brokers, down_brokers, messages, part_of, ranges};
@@ -33,7 +33,7 @@ pub(super) struct Row {
     last: i64,
 }
 
-pub(super) async fn groups(console: &Console, values: &Question) -> Result<Rows<Row>, ConsoleError> {
+pub(super) async fn groups(console: &Console, values: &QueryString) -> Result<Rows<Row>, ConsoleError> {
     let list = console.directory.topics(&console.session).await?;
     let is_asked = |name: &str| topic::is_dlq(name) && contains(name, values.text("text"));
     let mut found: Vec<_> = list.all.iter().filter(|topic| is_asked(&topic.name)).collect();

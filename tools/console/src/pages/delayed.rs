@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 
 /// Messages on one page.
 const PAGE: usize = 50;
@@ -57,7 +57,7 @@ pub(super) struct Delayed {
 }
 
 /// One page from the row `from` on, of one `topic` or of all.
-pub(super) async fn list(console: &Console, values: &Question) -> Result<Delayed, ConsoleError> {
+pub(super) async fn list(console: &Console, values: &QueryString) -> Result<Delayed, ConsoleError> {
     let from = values.number("from")?.unwrap_or(0_usize).min(LISTED_MAX - PAGE);
     let count = from + PAGE + 1;
     let mut request =

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::listing::SCAN_TIME_MAX;
 use crate::pages::message_view::ContentFilter;
 use crate::pages::ranges::{self, Bounds, Cursor, Position};
@@ -46,7 +46,7 @@ impl Part {
 }
 
 /// The next part of the messages that a list with the same values shows on all of its pages.
-pub(super) async fn part(console: &Console, values: &Question) -> Result<Part, ConsoleError> {
+pub(super) async fn part(console: &Console, values: &QueryString) -> Result<Part, ConsoleError> {
     let filter = ContentFilter::new(values.text("filter"));
     match values.text("by") {
         Some("id") => {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::sorting::{Key, sort};
 use crate::pages::topics::contains;
 use crate::pages::{Rows, part_of};
@@ -29,7 +29,7 @@ pub(super) struct Row {
 pub(super) async fn show(
     console: &Console,
     role: Role,
-    values: &Question,
+    values: &QueryString,
 ) -> Result<Rows<Row>, ConsoleError> {
     let list = console.directory.groups(&console.session).await?;
     let with_system = values.text("kind") == Some("all");

@@ -279,7 +279,7 @@ mod tests {
     use protocol::{BytesMut, RemotingCommand, RequestCode, ResponseCode};
 
     use super::*;
-    use crate::http::Question;
+    use crate::http::QueryString;
     use crate::pages::ranges::Cursor;
     use crate::test_server::server;
 
@@ -361,7 +361,8 @@ mod tests {
                 let page = of_queues(&console, "T", (order, &bounds), &all).await.unwrap();
                 times.extend(page.rows.iter().map(|line| line.stored));
                 assert_eq!(page.remaining, end - times.len() as i64);
-                let cursor = Cursor::of(&Question::parse(&format!("c={}", page.next.unwrap())), "c").unwrap();
+                let cursor =
+                    Cursor::of(&QueryString::parse(&format!("c={}", page.next.unwrap())), "c").unwrap();
                 *(if order == Order::Latest { &mut bounds.to } else { &mut bounds.from }) = cursor;
             }
             let expected =

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::answers::{Late, PATIENCE, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 
 /// The lite topics that are listed for each group.
 const RANKS: u8 = 10;
@@ -92,7 +92,7 @@ struct Part {
 }
 
 /// The parent `topic`, or else the first one, and in it the lite topic `name`, if the page names one.
-pub(super) async fn show(console: &Console, values: &Question) -> Result<Lite, ConsoleError> {
+pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Lite, ConsoleError> {
     let list = console.directory.topics(&console.session).await?;
     let is_lite =
         |config: &TopicConfig| config.attributes.get(topic::MESSAGE_TYPE).is_some_and(|is| is == "LITE");

@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::listing::{self, Listing, Order};
 use crate::pages::message_view::{ContentFilter, Line, Whole};
 use crate::pages::ranges::{Bounds, Cursor, Position};
@@ -20,7 +20,7 @@ use crate::pages::{down_brokers, key_query};
 /// Messages of a topic that contain `filter`: `by=id`, `by=key`, `by=time` or `by=offset` (the first from there on), else
 /// the latest. `cursor` is the `next` of the page before, `since` the `head` of a live tail's last answer, and `opened` the `at` of
 /// its first.
-pub(super) async fn find(console: &Console, values: &Question) -> Result<Listing, ConsoleError> {
+pub(super) async fn find(console: &Console, values: &QueryString) -> Result<Listing, ConsoleError> {
     let (filter, cursor) = (ContentFilter::new(values.text("filter")), Cursor::of(values, "cursor")?);
     let (order, bounds) = match values.text("by") {
         Some("id") => {
@@ -103,7 +103,7 @@ async fn traces(console: &Console, id: &str, first: Option<&Record>, late: &mut 
 }
 
 /// A message without its story, for a row of a list.
-pub(super) async fn content(console: &Console, values: &Question) -> Result<Whole, ConsoleError> {
+pub(super) async fn content(console: &Console, values: &QueryString) -> Result<Whole, ConsoleError> {
     let _place = console.readers.place().await;
     let found = need(console, values.need("topic")?, values.need("id")?, values.text("key")).await?;
     Ok(Whole::new(&found.broker, &found.message))
@@ -111,7 +111,7 @@ pub(super) async fn content(console: &Console, values: &Question) -> Result<Whol
 
 /// The message of a topic with this id, and what each group did with it. `key` is its unique key, for when the message is no longer at the
 /// place that the id names.
-pub(super) async fn show(console: &Console, values: &Question) -> Result<Followed, ConsoleError> {
+pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Followed, ConsoleError> {
     let place = console.readers.place().await;
     let mut found = need(console, values.need("topic")?, values.need("id")?, values.text("key")).await?;
     let message = Whole::new(&found.broker, &found.message);

@@ -50,7 +50,7 @@ pub(crate) use resent::Resent;
 use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::directory::Masters;
 use crate::watch::{Findings, now_ms};
 
@@ -82,7 +82,7 @@ pub(crate) async fn show(
     console: &Arc<Console>,
     role: Role,
     what: &str,
-    values: &Question,
+    values: &QueryString,
 ) -> Result<Vec<u8>, ConsoleError> {
     console.watched.note_asked(now_ms());
     if POLLED.contains(&what) {
@@ -100,7 +100,7 @@ async fn page(
     console: &Arc<Console>,
     role: Role,
     what: &str,
-    values: &Question,
+    values: &QueryString,
 ) -> Result<Vec<u8>, ConsoleError> {
     match what {
         "overview" => of_all_brokers(console, overview::show(console, role).await?).await,
@@ -267,7 +267,7 @@ struct Rows<T> {
 }
 
 /// The rows from `from` on, `count` at most.
-fn part_of<T>(mut all: Vec<T>, values: &Question) -> Result<Rows<T>, ConsoleError> {
+fn part_of<T>(mut all: Vec<T>, values: &QueryString) -> Result<Rows<T>, ConsoleError> {
     let (from, count) = (values.number("from")?.unwrap_or(0), values.number("count")?.unwrap_or(ROWS));
     let total = all.len();
     let rows = all.drain(from.min(total)..).take(count.min(ROWS_MAX)).collect();

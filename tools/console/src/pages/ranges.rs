@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::down_brokers;
 
 /// Stands for a queue that a cursor does not know.
@@ -28,7 +28,7 @@ pub(super) struct Cursor(BTreeMap<String, Vec<i64>>);
 
 impl Cursor {
     /// The cursor in a value of a request; an empty one if there is none.
-    pub fn of(values: &Question, name: &'static str) -> Result<Self, ConsoleError> {
+    pub fn of(values: &QueryString, name: &'static str) -> Result<Self, ConsoleError> {
         let parse = |text| serde_json::from_str(text).map(Self).map_err(|_| ConsoleError::Value { name });
         values.text(name).map_or_else(|| Ok(Self::default()), parse)
     }
@@ -82,7 +82,7 @@ pub(super) struct Position {
 
 impl Position {
     /// The position in a request with `by=offset`. Without an offset the queue is read from its first message.
-    pub fn of(values: &Question) -> Result<Option<Self>, ConsoleError> {
+    pub fn of(values: &QueryString) -> Result<Option<Self>, ConsoleError> {
         if values.text("by") != Some("offset") {
             return Ok(None);
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::changes::is_about;
 use crate::pages::down_brokers;
 use crate::refusal::explained;
@@ -79,7 +79,7 @@ impl Effect {
 }
 
 /// The effect of a reset to `time`; -1 is the end of each queue.
-pub(super) async fn preview(console: &Console, values: &Question) -> Result<Preview, ConsoleError> {
+pub(super) async fn preview(console: &Console, values: &QueryString) -> Result<Preview, ConsoleError> {
     let (group, topic) = (values.need("group")?, values.need("topic")?);
     let timestamp = timestamp_of(values.number("time")?.ok_or(ConsoleError::Value { name: "time" })?);
     let down = down_holders(console, topic).await;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::watch::Statistics;
 
 /// The value of one row in a column. Texts rise, whatever their case, and numbers fall.
@@ -39,7 +39,7 @@ impl Key {
 }
 
 /// Sorts rows by `key`, which gets the column's name: an empty one if the request names none. Equal rows keep their order.
-pub(super) fn sort<T>(rows: &mut [T], values: &Question, key: impl Fn(&T, &str) -> Key) {
+pub(super) fn sort<T>(rows: &mut [T], values: &QueryString, key: impl Fn(&T, &str) -> Key) {
     let column = values.text("sort").unwrap_or_default();
     match values.text("reverse") {
         Some(_) => rows.sort_by_cached_key(|row| Reverse(key(row, column))),
@@ -55,7 +55,7 @@ mod tests {
     fn texts_rise_numbers_fall_and_equal_rows_keep_their_order() {
         let sorted = |query| {
             let mut rows = [("b", 9), ("C", 10), ("a", 9)];
-            sort(&mut rows, &Question::parse(query), |(name, lag), column| match column {
+            sort(&mut rows, &QueryString::parse(query), |(name, lag), column| match column {
                 "lag" => Key::number(*lag),
                 _ => Key::text(name),
             });

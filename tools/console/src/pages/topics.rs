@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::directory::Known;
 use crate::pages::sorting::{Key, sort};
 use crate::pages::{Rows, part_of};
@@ -66,7 +66,7 @@ pub(super) struct Row {
     last: i64,
 }
 
-pub(super) async fn show(console: &Console, values: &Question) -> Result<Rows<Row>, ConsoleError> {
+pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Rows<Row>, ConsoleError> {
     let list = console.directory.topics(&console.session).await?;
     let names = own_names(console);
     let mut found: Vec<_> = list.all.iter().filter(|topic| is_asked(&topic.name, &names, values)).collect();
@@ -101,7 +101,7 @@ pub(super) fn own_names(console: &Console) -> BTreeSet<String> {
 }
 
 /// Whether the topic has the wanted kind, and the wanted part in its name, in upper or lower case.
-fn is_asked(name: &str, own_names: &BTreeSet<String>, values: &Question) -> bool {
+fn is_asked(name: &str, own_names: &BTreeSet<String>, values: &QueryString) -> bool {
     let kind = match values.text("kind") {
         Some("all") => None,
         Some("retry") => Some(Kind::Retry),
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn a_list_shows_applications_topics_unless_asked_for_others() {
         let own_names = ["broker-a".to_owned()].into();
-        let is_asked = |name, query| is_asked(name, &own_names, &Question::parse(query));
+        let is_asked = |name, query| is_asked(name, &own_names, &QueryString::parse(query));
         assert!(!is_asked("broker-a", "") && !is_asked("broker-a_REPLY_TOPIC", ""));
         assert!(is_asked("Orders", "") && is_asked("Orders", "text=ORD") && !is_asked("Orders", "text=x"));
         assert!(

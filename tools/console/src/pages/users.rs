@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Question;
+use crate::http::QueryString;
 use crate::pages::configuration::configuration_at;
 use crate::pages::passwords::{self, Passwords};
 use crate::pages::sorting::{Key, sort};
@@ -98,7 +98,7 @@ pub(super) struct One {
 /// The users and policies of one broker.
 type Tables = (Vec<UserInfo>, Vec<AclInfo>);
 
-pub(super) async fn list(console: &Console, values: &Question) -> Result<Page<Rows<User>>, ConsoleError> {
+pub(super) async fn list(console: &Console, values: &QueryString) -> Result<Page<Rows<User>>, ConsoleError> {
     let Page { checks, console_user, inner_users, content: (users, late) } = collect(console).await?;
     let found = users.into_values().filter(|user| contains(&user.name, values.text("text")));
     let mut found: Vec<User> = found.collect();

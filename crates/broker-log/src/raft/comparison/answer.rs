@@ -21,7 +21,7 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Question {
+enum ComparisonQuestion {
     /// The answer is an [`Answer`].
     Digest { version: u32, index: u64 },
     /// Asks the leader for an entry at which all replicas take a digest. The answer is empty.
@@ -32,7 +32,7 @@ enum Question {
 
 /// Asks a voter for its digest at `index`.
 pub(super) async fn ask_digest(log: &RaftLog, node: u64, index: u64) -> Answer {
-    digest_of(ask(log, node, &Question::Digest { version: DIGEST_VERSION, index }).await)
+    digest_of(ask(log, node, &ComparisonQuestion::Digest { version: DIGEST_VERSION, index }).await)
 }
 
 fn digest_of(outcome: Result<Vec<u8>, AskError>) -> Answer {
@@ -44,12 +44,12 @@ fn digest_of(outcome: Result<Vec<u8>, AskError>) -> Answer {
 
 /// Asks the leader for a point of comparison.
 pub(super) async fn ask_point(log: &RaftLog, leader: u64) {
-    drop(ask(log, leader, &Question::Point).await);
+    drop(ask(log, leader, &ComparisonQuestion::Point).await);
 }
 
 /// Asks a voter for its state, and the index of the last entry in it.
 pub(super) async fn ask_state(log: &RaftLog, node: u64) -> Option<(u64, Vec<u8>)> {
-    let answer = ask(log, node, &Question::State).await;
+    let answer = ask(log, node, &ComparisonQuestion::State).await;
     let mut state = answer
         .inspect_err(|error| tracing::debug!(node, %error, "failed to fetch the state from this replica"))
         .ok()?;
@@ -58,7 +58,7 @@ pub(super) async fn ask_state(log: &RaftLog, node: u64) -> Option<(u64, Vec<u8>)
     Some((index, state))
 }
 
-async fn ask(log: &RaftLog, node: u64, question: &Question) -> Result<Vec<u8>, AskError> {
+async fn ask(log: &RaftLog, node: u64, question: &ComparisonQuestion) -> Result<Vec<u8>, AskError> {
     log.ask_member(node, encode(question), ANSWERED_WITHIN).await
 }
 
@@ -77,15 +77,15 @@ impl Answering for Answers {
 
 async fn answer(applier: Arc<Applier>, runtime: Runtime, question: Vec<u8>) -> Vec<u8> {
     match serde_json::from_slice(&question) {
-        Ok(Question::Digest { version: DIGEST_VERSION, index }) => {
+        Ok(ComparisonQuestion::Digest { version: DIGEST_VERSION, index }) => {
             encode(&digest_at(&applier, &runtime, index).await)
         }
-        Ok(Question::Point) => {
+        Ok(ComparisonQuestion::Point) => {
             applier.integrity.point_wanted.notify_one();
             Vec::new()
         }
-        Ok(Question::State) => runtime.blocking(move || state(&applier)).await.unwrap_or_default(),
-        Ok(Question::Digest { .. }) | Err(_) => Vec::new(),
+        Ok(ComparisonQuestion::State) => runtime.blocking(move || state(&applier)).await.unwrap_or_default(),
+        Ok(ComparisonQuestion::Digest { .. }) | Err(_) => Vec::new(),
     }
 }
 

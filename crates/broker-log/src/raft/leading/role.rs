@@ -10,7 +10,7 @@ pub(in crate::raft) enum Act {
     /// Stop the leader's own work: the delay service, held pulls, the gate.
     StepDown,
     /// Start the leader's own work, and announce the address for clients to the followers.
-    TakeOver {
+    BeginLeading {
         /// The term of this leader.
         term: u64,
     },
@@ -41,9 +41,9 @@ pub(in crate::raft) fn acts(before: &Leadership, after: &Leadership) -> Vec<Act>
     match (before, after) {
         (Leadership::Leads { term: old }, Leadership::Leads { term: new }) if old == new => Vec::new(),
         (Leadership::Leads { .. }, Leadership::Leads { term }) => {
-            vec![Act::StepDown, Act::TakeOver { term: *term }, Act::Register]
+            vec![Act::StepDown, Act::BeginLeading { term: *term }, Act::Register]
         }
-        (_, Leadership::Leads { term }) => vec![Act::TakeOver { term: *term }, Act::Register],
+        (_, Leadership::Leads { term }) => vec![Act::BeginLeading { term: *term }, Act::Register],
         (Leadership::Leads { .. }, _) => vec![Act::StepDown, Act::Register],
         _ => Vec::new(),
     }
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn a_new_term_of_the_same_leader_is_a_new_beginning() {
         let (old, new) = (Leadership::Leads { term: 3 }, Leadership::Leads { term: 4 });
-        assert_eq!(acts(&old, &new), [Act::StepDown, Act::TakeOver { term: 4 }, Act::Register]);
+        assert_eq!(acts(&old, &new), [Act::StepDown, Act::BeginLeading { term: 4 }, Act::Register]);
         assert_eq!(acts(&old, &old), []);
     }
 
@@ -121,6 +121,9 @@ mod tests {
     fn losing_the_lead_shuts_the_gate_before_anything_else() {
         let after = Leadership::Leaderless { term: 4 };
         assert_eq!(acts(&Leadership::Leads { term: 3 }, &after), [Act::StepDown, Act::Register]);
-        assert_eq!(acts(&after, &Leadership::Leads { term: 5 }), [Act::TakeOver { term: 5 }, Act::Register]);
+        assert_eq!(
+            acts(&after, &Leadership::Leads { term: 5 }),
+            [Act::BeginLeading { term: 5 }, Act::Register]
+        );
     }
 }

@@ -114,7 +114,7 @@ impl Watcher {
             replica.state.set(Leadership::Leaderless { term: status.term }, now);
             replica.owner.leadership_changes();
         }
-        if acts.contains(&Act::TakeOver { term: status.term }) {
+        if acts.contains(&Act::BeginLeading { term: status.term }) {
             let leading = self.term.insert(Box::pin(term::lead(Arc::clone(replica), status.term)));
             leading.now_or_never();
         }

@@ -9,9 +9,9 @@ use crate::error::ConsoleError;
 
 /// Names and values, decoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Question(BTreeMap<String, String>);
+pub(crate) struct QueryString(BTreeMap<String, String>);
 
-impl Question {
+impl QueryString {
     /// Parses a query string, without its question mark.
     pub fn parse(query: &str) -> Self {
         let parts = query.split('&').filter(|part| !part.is_empty());
@@ -70,13 +70,13 @@ mod tests {
 
     #[test]
     fn names_of_topics_survive_the_way_through_an_address() {
-        let question = Question::parse("topic=%25RETRY%25g+1&x=%C3%A4&broken=100%&empty=&n=12");
-        assert_eq!(question.text("topic"), Some("%RETRY%g 1"));
-        assert_eq!(question.text("x"), Some("ä"));
-        assert_eq!(question.text("broken"), Some("100%"));
-        assert_eq!(question.text("empty"), None);
-        assert_eq!(question.number::<u32>("n").unwrap(), Some(12));
-        assert!(question.number::<u32>("x").is_err());
-        assert!(question.need("absent").is_err());
+        let values = QueryString::parse("topic=%25RETRY%25g+1&x=%C3%A4&broken=100%&empty=&n=12");
+        assert_eq!(values.text("topic"), Some("%RETRY%g 1"));
+        assert_eq!(values.text("x"), Some("ä"));
+        assert_eq!(values.text("broken"), Some("100%"));
+        assert_eq!(values.text("empty"), None);
+        assert_eq!(values.number::<u32>("n").unwrap(), Some(12));
+        assert!(values.number::<u32>("x").is_err());
+        assert!(values.need("absent").is_err());
     }
 }
