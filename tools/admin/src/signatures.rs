@@ -63,7 +63,7 @@ pub(crate) async fn use_of(
 }
 
 /// The key in the first master's file that creates a user, or nothing. The broker would refuse its deletion even if it is forced.
-async fn configured_by(session: &Session, masters: &[String], user: &str) -> String {
+pub(crate) async fn configured_by(session: &Session, masters: &[String], user: &str) -> String {
     let header = UserRequestHeader { username: Some(user.into()) };
     let request =
         RemotingCommand::request_with(RequestCode::AuthGetUser, &header).with_ext(CONFIGURED_BY, "true");

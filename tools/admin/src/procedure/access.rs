@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use daemon::Properties;
 use protocol::RequestCode;
-use protocol::body::{AclInfo, GetBrokerClusterAclConfigResponseBody, UserInfo};
+use protocol::body::{AclInfo, GetBrokerClusterAclConfigResponseBody, SessionCredentials, UserInfo};
+use protocol::json::Json;
 
 use super::make::{Make, status};
 use super::step::{Step, differing};
@@ -15,6 +16,7 @@ use super::{joined, optional};
 use crate::change::user::{acl_request, request};
 use crate::error::AdminError;
 use crate::session::Session;
+use crate::signatures::configured_by;
 
 /// The first release of RocketMQ that ignores `aclEnable`.
 const FIRST_WITHOUT_ACCOUNTS: [u32; 3] = [5, 3, 3];
@@ -30,6 +32,8 @@ pub(super) struct Access {
     accounts: BTreeSet<String>,
     /// Whether it checks accounts, and has no request that lists them, like RocketMQ 4.9.8 and 5.2.0 to 5.3.2.
     hides_accounts: bool,
+    /// The users that must stay: the one that this command signs as, and the super users of its configuration file.
+    needed: BTreeSet<String>,
 }
 
 impl Access {
@@ -52,6 +56,7 @@ impl Access {
             checks_acls: settings.get("authorizationEnabled") == Some("true"),
             accounts: accounts.into_iter().map(|account| account.access_key).collect(),
             hides_accounts,
+            needed: session.user().map(str::to_owned).into_iter().chain(named_users(settings)).collect(),
         };
         let keeps = |what: &str| match make {
             Make::Trireme => true,
@@ -67,6 +72,12 @@ impl Access {
         }
         if keeps("authorization") {
             access.acls = optional(session, address, RequestCode::AuthListAcl).await?;
+        }
+        // Trireme masks its credentials in the settings, but says for each user whether a key of its file names it.
+        for user in access.users.iter().flatten().filter(|user| make == Make::Trireme && is_super(user)) {
+            if !configured_by(session, &[address.to_owned()], &user.username).await.is_empty() {
+                access.needed.insert(user.username.clone());
+            }
         }
         Ok(access)
     }
@@ -106,7 +117,7 @@ impl Access {
         notes.extend(self.compare_accounts(sources)?);
         // A broker that returns has what was revoked in its absence, and an update of an ACL removes no resource.
         let theirs = BTreeSet::from_iter(sources.iter().flat_map(|source| source.grants()));
-        let surplus = &self.grants() - &theirs;
+        let surplus = &(&self.grants() - &theirs) - &self.needed;
         if !surplus.is_empty() && !theirs.is_empty() && !sources.iter().any(|source| source.has_accounts()) {
             notes.push(format!(
                 "only it has these users and rules, so delete those there that you have revoked: {}",
@@ -199,6 +210,14 @@ async fn ignores_accounts(session: &Session, address: &str) -> Result<bool, Admi
     let version = status(session, address).await?.remove("brokerVersionDesc").unwrap_or_default();
     let numbers = version.split(['V', '_']).filter_map(|part| part.parse::<u32>().ok());
     Ok(numbers.ge(FIRST_WITHOUT_ACCOUNTS))
+}
+
+/// The first super user and the broker's own user, as far as these settings show them.
+fn named_users(settings: &Properties) -> impl Iterator<Item = String> {
+    let value = |key: &str| settings.get(key).unwrap_or_default().as_bytes();
+    let initial = UserInfo::from_json(value("initAuthenticationUser")).map(|user| user.username);
+    let inner = SessionCredentials::from_json(value("innerClientAuthenticationCredentials"));
+    initial.into_iter().chain(inner.map(|credentials| credentials.access_key))
 }
 
 fn is_super(user: &UserInfo) -> bool {

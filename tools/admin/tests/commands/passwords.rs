@@ -1,5 +1,8 @@
 //! Passwords change without an outage, and nothing that is in use is taken away by mistake.
 
+use serde_json::json;
+
+use crate::stand_in::RocketMq;
 use crate::terminal::{Terminal, eventually};
 
 const USERS: [(&str, &str); 3] = [
@@ -131,6 +134,32 @@ fn the_refusal_of_a_user_in_use_names_the_key_that_creates_it() {
         "deleteUser -b a -u admin",
         "which initAuthenticationUser would create again, is in use",
     );
+}
+
+#[test]
+fn add_broker_advises_deleting_neither_its_own_user_nor_those_of_the_brokers_file() {
+    let terminal = Terminal::with_shop(&["a"]);
+    terminal.succeed("createUser -u on-call -p on-call-secret -t Super", b"");
+    terminal.succeed("createUser -u former -p former-secret -t Super", b"");
+    terminal.sign_as("on-call", "on-call-secret");
+    let rocketmq = RocketMq::start(&terminal, "V5_5_0");
+    let mut state = rocketmq.state();
+    state.settings.insert("authenticationMetadataProvider", "LocalAuthenticationMetadataProvider");
+    state.settings.insert("initAuthenticationUser", r#"{"username":"root","password":"12345678"}"#);
+    state
+        .settings
+        .insert("innerClientAuthenticationCredentials", r#"{"accessKey":"inner","secretKey":"12345678"}"#);
+    state
+        .users
+        .extend(["root", "inner", "guest"].map(|name| json!({"username": name, "password": "12345678"})));
+    drop(state);
+    for (name, surplus) in [("a", "former, shop"), ("r", "guest")] {
+        let ended = rocketmq.run(&terminal, &format!("addBroker -b {name} --dryRun"));
+        assert!(
+            ended.code == 0 && ended.out.contains(&format!("you have revoked: {surplus}\n")),
+            "{ended:?}"
+        );
+    }
 }
 
 #[test]
