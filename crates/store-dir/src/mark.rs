@@ -1,4 +1,4 @@
-//! The files that say what a store is, relative to its root directory. docs/adr/0074 lists who writes and removes each.
+//! The files that say what a store is, relative to its root directory. docs/store.md lists who writes and removes each.
 
 /// The owner of the store keeps this file locked.
 pub const LOCK: &str = "lock";
