@@ -107,7 +107,9 @@ fn old_passwords_of_brokers(exam: &mut Exam<'_>, broker: &Broker) {
     let titles = Vec::from_iter(broker.processes.iter().filter(differs).map(Process::title));
     if !titles.is_empty() {
         let summary = format!("the brokers' own user has two valid passwords at {}", list(titles));
-        exam.add(Warning, "old-password", Subject::broker(&broker.name), summary)
+        // A change of this password takes three rolling restarts.
+        let severity = Warning.once(!is_rolling(exam, broker));
+        exam.add(severity, "old-password", Subject::broker(&broker.name), summary)
             .evidence("a password in innerClientAuthenticationCredentials differs from the stored one")
             .advice("finish the change of the password as docs/operate/keys.md says, or store it with mqadmin updateUser.");
     }

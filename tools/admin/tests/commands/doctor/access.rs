@@ -118,6 +118,21 @@ async fn a_broker_with_the_old_password_of_the_brokers_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_old_password_of_the_brokers_is_a_note_while_they_restart() {
+    let mut cluster = Cluster::empty(1);
+    // The test's mqadmin creates a topic and sends.
+    let keys = [AUTHENTICATION, INNER, OLD_ADMIN, ("authenticationWhitelist", "10,17,310")];
+    let start = cluster.start_of("broker-a", &keys);
+    cluster.add(start.clone()).await;
+    cluster.succeed(&format!("updateTopic -b {} -t orders", cluster.address(0))).await;
+    cluster.succeed("sendMessage -t orders -p paid").await;
+    cluster.brokers.remove(0).stop().await.unwrap();
+    cluster.add(start).await;
+    change_password(&cluster, "inner").await;
+    assert_eq!(findings(&cluster, "old", "old-password").await[0].severity, Severity::Note);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_password_is_a_note_until_it_lasts_and_a_wrong_one_is_a_warning() {
     let cluster = cluster(&[OLD_ADMIN]).await;
     cluster.run("createAcl -c DefaultCluster -s User:shop -r * -a Sub -d Allow").await;
