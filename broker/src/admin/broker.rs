@@ -43,6 +43,7 @@ pub(super) async fn clean_expired_queues(parts: Arc<BrokerParts>, _request: Requ
 
 /// DELETE_EXPIRED_COMMITLOG: deletes the expired files of this broker now, whatever the hour.
 pub(super) async fn delete_expired(parts: Arc<BrokerParts>, _request: Request) -> Answer {
+    parts.floor.unread.search_anew();
     let deleted = parts.log.delete_expired().await?;
     tracing::info!(deleted, "deleted expired files on request");
     Ok(success())

@@ -92,6 +92,11 @@ impl Unread {
         first
     }
 
+    /// Forgets the last search. An operator may ask for a deletion just after the consumers have caught up.
+    pub(crate) fn search_anew(&self) {
+        *self.pinned_until.lock() = None;
+    }
+
     /// The position of the first parked transaction or unread copy of a popped message, which no bucket has; `u64::MAX` without any.
     pub(super) fn first_local_only(&self, log: &dyn LocalQueues) -> u64 {
         let copies = self.pop.table.first_copies(log).into_iter().map(|(_, position)| position);
