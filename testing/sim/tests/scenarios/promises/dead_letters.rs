@@ -1,5 +1,6 @@
 //! `docs/operate/dead-letters.md`
 
+use protocol::body::SubscriptionGroupConfig;
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
 
@@ -111,6 +112,7 @@ async fn a_resent_dead_letter_stays_until_its_group_reads_it(cell: Cell) {
     let broken = Consumer { retries: Some(0), listener: |_, _| Reply::RetrySoon, ..Consumer::ALL };
     outlive_originals(&site, broken, "poison").await;
     assert_eq!(resend(&site, 0).await, ResponseCode::Success);
+    site.create_group(SubscriptionGroupConfig::new(topic::DEAD_LETTERS_GROUP)).await;
     let close = RemotingCommand::request(RequestCode::UpdateConsumerOffset)
         .with_ext("consumerGroup", topic::DEAD_LETTERS_GROUP)
         .with_ext("topic", &topic::dlq_topic(BILLING))
