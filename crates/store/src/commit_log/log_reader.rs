@@ -113,7 +113,7 @@ impl<'a> LogReader<'a> {
 
     /// The same for a walk that must miss no message that another replica has: it fails at such damage, and requests its repair.
     pub(crate) fn over_lost(self) -> Self {
-        Self { awaits_repair: true, ..self.over_damage() }
+        Self { awaits_repair: !planted(Bug::RebuildUnverified), ..self.over_damage() }
     }
 
     /// The same for a walk that only puts messages into their queues. A damaged message keeps its place there if it was written whole:
@@ -251,8 +251,7 @@ impl<'a> LogReader<'a> {
 
     /// Checks the entry here and reads it, as far as the walk needs that.
     fn meet_entry(&mut self, len: u32) -> Result<(), StoreError> {
-        let is_checked = self.awaits_repair && !planted(Bug::RebuildUnverified);
-        if is_checked && !is_sound_entry(self.segments, self.position, len)? {
+        if self.awaits_repair && !is_sound_entry(self.segments, self.position, len)? {
             give_up_entry(self.segments, self.position)?;
             self.damage.push(self.position);
         }
