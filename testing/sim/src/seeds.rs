@@ -123,10 +123,7 @@ fn run_here(scenario: &Scenario) -> Report {
     Report { line, reached: reached_here(), excused: Excuses(excused) }
 }
 
-/// The same in a separate process.
-///
-/// The parts of a broker refer to each other, so that a simulated broker never frees its memory, which
-/// includes its disk: some hundred runs in one process would use all memory of the machine.
+/// Carries out one run in a process of its own, because a seed repeats only the first run of a process.
 fn run_apart(program: &Path, seed: u64) -> anyhow::Result<Report> {
     let mut command = Command::new(program);
     command.args(["--seeds", &format!("{seed}..{}", seed + 1)]).stdin(Stdio::null()).stderr(Stdio::inherit());
