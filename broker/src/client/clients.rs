@@ -76,19 +76,15 @@ impl Clients {
         let registry = self.read();
         // The connection of a forwarded request is that of many clients.
         let client_id = || registry.consumer_id(caller.number()).filter(|_| !caller.is_forwarded());
-        match registry.consumer_group(group).map(|group| group.settings.message_model) {
+        match registry.consumer_group(group).map(|group| group.settings) {
             None => Membership::Unknown,
-            Some(MessageModel::Clustering) => Membership::Clustering,
-            Some(MessageModel::Broadcasting) => {
+            Some(settings) if settings.message_model == MessageModel::Broadcasting => {
                 Membership::Broadcasting(client_id().map(|id| id.to_string()))
             }
+            Some(settings) => {
+                Membership::Clustering { is_push: settings.relies_on_offsets() && !is_system_group(group) }
+            }
         }
-    }
-
-    /// Whether an application's group has push consumers that rely on its offsets.
-    pub(crate) fn is_push(&self, group: &str) -> bool {
-        let settings = self.read().consumer_group(group).map(|group| group.settings);
-        settings.is_some_and(ConsumerSettings::relies_on_offsets) && !is_system_group(group)
     }
 
     /// Whether all members of a group keep their offsets themselves. Without members the last one decides, unless the group has

@@ -232,9 +232,7 @@ impl OffsetRequests {
         let taken =
             self.offsets.offset_to_take(&self.store, &request.command, consumer, header.commit_offset);
         let Some(offset) = taken else { return Ok(()) };
-        let late_move =
-            self.offsets.late_move(&self.store, consumer, || self.clients.is_push(group), offset)?;
-        if late_move.is_none() && self.offsets.takes_commit(&self.store, consumer, membership, offset)? {
+        if self.offsets.takes_commit(&self.store, consumer, membership, offset)? {
             note(consumer, offset);
         }
         Ok(())

@@ -270,9 +270,6 @@ impl Puller {
 
     fn provenance(&self, consumer: Consumer<'_>, offset: i64) -> Result<Provenance, StoreError> {
         let PullerParts { offsets, store, clients, .. } = &self.parts;
-        if let Some(to) = offsets.late_move(store, consumer, || clients.is_push(consumer.group), offset)? {
-            return Ok(Provenance::Lost(to));
-        }
         offsets.provenance(store, consumer, || clients.membership(consumer.group, consumer.caller), offset)
     }
 

@@ -128,22 +128,57 @@ async fn after_a_loss_each_consumer_without_a_stored_offset_is_moved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_day_after_a_loss_only_a_push_consumer_without_an_offset_is_moved() {
+async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_past_it() {
+    use ConsumeType::{ConsumeActively as Pull, ConsumePassively as Push};
     let trio = after_loss().await;
+    let leader = trio.leader().await;
+    // The group, its kind, its offset from before the loss, whether it commits, and how many of ten new messages it gets from offset 8.
+    let cases = [
+        ("push", Push, Some(2), true, 10),
+        ("silent-push", Push, Some(2), false, 10),
+        ("push-without-offset", Push, None, true, 10),
+        ("lite-pull", Pull, Some(3), true, 10),
+        ("lite-pull-without-offset", Pull, None, true, 10),
+        ("job", Pull, None, false, 5),
+        ("job-with-first-pull", Pull, Some(2), false, 5),
+    ];
+    let join = async |at, group, consume_type| {
+        let (client, mut heartbeat) = (trio.client(at), consumer("c1", group, "TopicA", "*", 1));
+        heartbeat.consumer_data_set[0].consume_type = consume_type;
+        trio.client(leader).heartbeat(&heartbeat).await;
+        client.heartbeat(&heartbeat).await;
+        client
+    };
+    for (group, consume_type, stored, ..) in cases {
+        let client = join(leader, group, consume_type).await;
+        if let Some(stored) = stored {
+            assert_eq!(client.commit(group, "TopicA", 0, stored).await, 0);
+        }
+    }
+    assert_eq!(
+        trio.client(leader).pull("job", "TopicA", 0, 8).await.code,
+        21,
+        "it is moved on the first day"
+    );
     tokio::time::sleep(Duration::from_secs(5)).await;
     (0..3).for_each(|number| trio.set_clock_forward(number, 25 * 3_600_000));
     tokio::time::sleep(Duration::from_secs(90)).await;
-    let client = trio.client(trio.leader().await);
-    send(&client, 10, "new").await;
-    for (group, consume_type, count) in
-        [("push", ConsumeType::ConsumePassively, 10), ("job", ConsumeType::ConsumeActively, 5)]
-    {
-        let mut heartbeat = consumer("c1", group, "TopicA", "*", 1);
-        heartbeat.consumer_data_set[0].consume_type = consume_type;
-        client.heartbeat(&heartbeat).await;
-        assert_eq!(client.commit(group, "TopicA", 0, 8).await, 0);
+    send(&trio.client(leader), 10, "new").await;
+    for (group, consume_type, _, commits, count) in cases {
+        let client = join(leader, group, consume_type).await;
+        if commits {
+            assert_eq!(client.commit(group, "TopicA", 0, 8).await, 0);
+        }
         assert_eq!(new_from(&client, group, 8).await, count, "{group}");
+        assert_eq!(client.commit(group, "TopicA", 0, 13).await, 0);
+        assert_eq!(client.offset(group, "TopicA", Some(false)).await.1, Some(13), "{group}");
+        assert_eq!(client.commit(group, "TopicA", 0, 9).await, 0);
+        let restarted = join((leader + 1) % 3, group, consume_type).await;
+        assert_eq!(new_from(&restarted, group, 11).await, 2, "{group} has read past the loss");
     }
+    let new = join(leader, "new", Push).await;
+    assert_eq!(new.offset("new", "TopicA", None).await.1, None);
+    assert_eq!(new_from(&new, "new", 13).await, 0, "a new group begins at the end");
     trio.stop().await;
 }
 

@@ -207,7 +207,10 @@ pub enum Membership {
     /// No member has sent a heartbeat.
     Unknown,
     /// The members share the group's offsets.
-    Clustering,
+    Clustering {
+        /// Whether they are push consumers, which have no other offsets.
+        is_push: bool,
+    },
     /// Each member keeps its own offsets. This one has this client id, if its connection is known.
     Broadcasting(Option<String>),
 }
@@ -291,7 +294,9 @@ impl NamedOffset<'_> {
             Seen::Pulled { .. } if owner.is_none() => return Ok(Provenance::Trusted),
             Seen::Pulled { .. } | Seen::Resumed => return Ok(Provenance::Unrecorded(owner)),
             // A member of a group also asks for the end when the group's offset was lost with the log.
-            Seen::Asked if self.membership != Membership::Clustering || self.stored.is_some() => {
+            Seen::Asked
+                if !matches!(self.membership, Membership::Clustering { .. }) || self.stored.is_some() =>
+            {
                 return Ok(Provenance::Unrecorded(owner));
             }
             Seen::Asked | Seen::Nothing => {}

@@ -82,7 +82,7 @@ fn only_a_group_without_an_offset_may_not_begin_at_an_end_that_it_asked_for() {
     assert_eq!(judged(broadcasting, Some(1)), Provenance::Unrecorded(Some("G@c".to_owned())));
     assert_eq!(judged(Membership::Unknown, None), Provenance::Unrecorded(None));
     assert_eq!(judged(Membership::Unknown, Some(1)), Provenance::Unrecorded(None));
-    assert_eq!(judged(Membership::Clustering, None), Provenance::Lost(3));
+    assert_eq!(judged(Membership::Clustering { is_push: true }, None), Provenance::Lost(3));
 }
 
 /// Two groups and two broadcasting clients.
@@ -134,7 +134,7 @@ impl Broker {
         let offset = if is_commit { client.consumed } else { client.offset };
         let seen = if client.is_known { Seen::Pulled { next: client.offset } } else { Seen::Nothing };
         let (group, membership) = match number {
-            0 | 1 => (["G", "H"][number], Membership::Clustering),
+            0 | 1 => (["G", "H"][number], Membership::Clustering { is_push: true }),
             _ => ("B", Membership::Broadcasting(Some(number.to_string()))),
         };
         let named = NamedOffset { offset, is_commit, group, membership, stored: self.stored[number] };

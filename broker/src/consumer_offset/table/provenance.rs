@@ -9,7 +9,6 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::MutexGuard;
 use progress::{LossChange, Membership, NamedOffset, Provenance, Seen};
-use protocol::light::is_light;
 use protocol::topic::{DEAD_LETTERS_GROUP, PROBE_GROUP};
 use store::{MessageStore, StoreError};
 
@@ -83,7 +82,7 @@ struct Asked {
 /// The readers since one loss.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    restored_at: u64,
+    lost_at: u64,
     of_queues: HashMap<QueueName, Vec<Reader>>,
     count: usize,
     /// By connection, client, topic and queue.
@@ -99,6 +98,8 @@ struct Moved {
     lost_max: i64,
     /// The connection that has since begun to read without an old commit.
     begun_by: Option<u64>,
+    /// Whether it has committed one of them.
+    commits: bool,
 }
 
 impl Readers {
@@ -131,12 +132,20 @@ impl Readers {
         })
     }
 
-    fn note_lost(&mut self, consumer: Consumer<'_>, offset: i64) {
+    /// Whether a consumer has shown that it does not keep its offsets itself.
+    fn relies_on_group(&self, consumer: Consumer<'_>, named: &NamedOffset<'_>) -> bool {
+        named.is_commit
+            || named.membership == Membership::Clustering { is_push: true }
+            || self.moved.get(&consumer.host_and_queue()).is_some_and(|moved| moved.commits)
+    }
+
+    fn note_lost(&mut self, consumer: Consumer<'_>, named: &NamedOffset<'_>) {
         if self.moved.len() >= READERS_MAX {
             self.moved.clear();
         }
         let moved = self.moved.entry(consumer.host_and_queue()).or_default();
-        *moved = Moved { lost_max: offset.max(moved.lost_max), begun_by: None };
+        let (lost_max, commits) = (named.offset.max(moved.lost_max), named.is_commit || moved.commits);
+        *moved = Moved { lost_max, begun_by: None, commits };
     }
 
     fn asked_by(&mut self, caller: &Caller, (topic, queue): (&str, u32)) -> &mut Asked {
@@ -156,15 +165,15 @@ impl OffsetTable {
         membership: impl FnOnce() -> Membership,
         offset: i64,
     ) -> Result<Provenance, StoreError> {
-        let Some(restored_at) = self.restored_at(store) else { return Ok(Provenance::Trusted) };
+        let Some(lost_at) = self.lost_at(store) else { return Ok(Provenance::Trusted) };
         let (Consumer { group, topic, queue, caller }, membership) = (consumer, membership());
         let keeps_offsets = match membership {
             Membership::Broadcasting(_) => true,
             Membership::Unknown => self.get(group, topic, queue).is_none(),
-            Membership::Clustering => false,
+            Membership::Clustering { .. } => false,
         };
         let provenance = self.judge(store, consumer, || membership, offset, false)?;
-        let mut readers = self.readers(restored_at);
+        let mut readers = self.readers(lost_at);
         if let (Provenance::Lost(to), true) = (&provenance, keeps_offsets) {
             readers.asked_by(caller, (topic, queue)).moved_to.insert(group.to_owned(), *to);
         } else if let Some(asked) =
@@ -175,27 +184,6 @@ impl OffsetTable {
         Ok(provenance)
     }
 
-    /// After the day of an epoch: where to move a push consumer that names an offset which it has not got in this log. Its pulls may
-    /// have failed all that time, because the topic was lost too. Any other consumer may keep offsets of its own.
-    pub(crate) fn late_move(
-        &self,
-        store: &MessageStore,
-        consumer: Consumer<'_>,
-        is_push: impl FnOnce() -> bool,
-        offset: i64,
-    ) -> Result<Option<i64>, StoreError> {
-        let Consumer { group, topic, queue, .. } = consumer;
-        let Some(position) = self.lost_at(store).filter(|_| self.restored_at(store).is_none()) else {
-            return Ok(None);
-        };
-        let has_begun = self.newest(group, topic, queue).is_some() || self.first_pulls.is_expected(consumer);
-        if has_begun || is_light(topic) || !is_push() {
-            return Ok(None);
-        }
-        let end = signed(end_at_loss(store, topic, queue, position)?);
-        Ok((offset > end).then_some(end))
-    }
-
     /// Whether a consumer's commit counts. It does not if it may be an offset of the lost log.
     pub(crate) fn takes_commit(
         &self,
@@ -204,10 +192,6 @@ impl OffsetTable {
         membership: impl FnOnce() -> Membership,
         offset: i64,
     ) -> Result<bool, StoreError> {
-        if self.lost_at(store).is_some() && self.restored_at(store).is_none() {
-            // In a queue without messages, Java's lite pull consumer commits its offset of the lost log also after the epoch.
-            return Ok(offset <= signed(store.max_offset(consumer.topic, consumer.queue)));
-        }
         Ok(!matches!(self.judge(store, consumer, membership, offset, true)?, Provenance::Lost(_)))
     }
 
@@ -222,16 +206,24 @@ impl OffsetTable {
         let Consumer { group, topic, queue, .. } = consumer;
         // Tools ask for their offsets each time, and the probe gets each from a send, so they have none of a lost log.
         let is_tool = [TOOLS_GROUP, DEAD_LETTERS_GROUP, PROBE_GROUP].contains(&group);
-        let Some(restored_at) = self.restored_at(store).filter(|_| !is_tool) else {
+        let Some(lost_at) = self.lost_at(store).filter(|_| !is_tool) else {
             return Ok(Provenance::Trusted);
         };
         let stored = self.get(group, topic, queue);
         let named = NamedOffset { offset, is_commit, group, membership: membership(), stored };
-        let missed = self.losses.first_missed(named.owner().as_deref(), topic, queue, store);
+        let is_late = self.restored_at(store).is_none();
+        let missed = if is_late {
+            self.may_still_skip(store, consumer, &named, lost_at)?.then_some(lost_at)
+        } else {
+            self.losses.first_missed(named.owner().as_deref(), topic, queue, store)
+        };
         let Some(position) = missed else { return Ok(Provenance::Trusted) };
         let seen = {
-            let readers = self.readers(restored_at);
+            let readers = self.readers(lost_at);
             let seen = readers.seen(consumer, &named);
+            if is_late && !readers.relies_on_group(consumer, &named) {
+                return Ok(Provenance::Unrecorded(None));
+            }
             if is_commit && readers.is_old_commit(consumer, offset, seen) { Seen::Nothing } else { seen }
         };
         let is_foreign = self.losses.has_foreign_offsets(store);
@@ -244,9 +236,30 @@ impl OffsetTable {
             _ => end_at_loss(store, topic, queue, position).map(signed),
         })?;
         if let Provenance::Lost(_) = provenance {
-            self.readers(restored_at).note_lost(consumer, offset);
+            self.readers(lost_at).note_lost(consumer, &named);
         }
         Ok(provenance)
+    }
+
+    /// After the day of an epoch: whether the consumer's group has yet to read the queue past the loss. It may have been stuck or
+    /// suspended all that time, or have lost its topic too.
+    fn may_still_skip(
+        &self,
+        store: &MessageStore,
+        consumer: Consumer<'_>,
+        named: &NamedOffset<'_>,
+        lost_at: u64,
+    ) -> Result<bool, StoreError> {
+        let Consumer { group, topic, queue, .. } = consumer;
+        Ok(match (&named.membership, self.newest(group, topic, queue)) {
+            (Membership::Broadcasting(_), _) => false,
+            (_, Some(stored)) => stored <= signed(end_at_loss(store, topic, queue, lost_at)?),
+            // A tool sets the offset of a new group. Java's lite pull consumer commits an old one also in an empty queue.
+            (Membership::Unknown, None) if named.is_commit => {
+                named.offset > signed(store.max_offset(topic, queue))
+            }
+            (_, None) => !self.first_pulls.is_expected(consumer),
+        })
     }
 
     /// Records and returns the response to a client that asks for the end of a queue, or for a time, where the queue has `offset`.
@@ -261,8 +274,8 @@ impl OffsetTable {
         offset: i64,
     ) -> i64 {
         // No epoch begins before offset 0, and a request may name any topic.
-        let Some(restored_at) = self.restored_at(store).filter(|_| offset > 0) else { return offset };
-        let mut readers = self.readers(restored_at);
+        let Some(lost_at) = self.lost_at(store).filter(|_| offset > 0) else { return offset };
+        let mut readers = self.readers(lost_at);
         let asked = readers.asked_by(caller, (topic, queue));
         let offset = asked.moved_to.values().copied().fold(offset, i64::min);
         asked.offset = Some(offset);
@@ -272,8 +285,8 @@ impl OffsetTable {
     /// Records that a client has asked for its group's offset, or commits no more than it pulls from. Unless it reads the queue already,
     /// it has no old commit then.
     pub(crate) fn record_begin(&self, store: &MessageStore, consumer: Consumer<'_>) {
-        let Some(restored_at) = self.restored_at(store) else { return };
-        let mut all = self.readers(restored_at);
+        let Some(lost_at) = self.lost_at(store) else { return };
+        let mut all = self.readers(lost_at);
         let mut readers = all.of_queues.get(&consumer.queue_name()).into_iter().flatten();
         if !readers.any(|reader| reader.is(consumer.caller))
             && let Some(moved) = all.moved.get_mut(&consumer.host_and_queue())
@@ -284,10 +297,10 @@ impl OffsetTable {
 
     /// Records that a client has asked for the offset of a group that has none in this queue. It may have been lost with the log.
     pub(crate) fn record_missing(&self, store: &MessageStore, caller: &Caller, (topic, queue): (&str, u32)) {
-        let Some(restored_at) = self.restored_at(store).filter(|_| store.max_offset(topic, queue) > 0) else {
+        let Some(lost_at) = self.lost_at(store).filter(|_| store.max_offset(topic, queue) > 0) else {
             return;
         };
-        self.readers(restored_at).asked_by(caller, (topic, queue)).lacks_group_offset = true;
+        self.readers(lost_at).asked_by(caller, (topic, queue)).lacks_group_offset = true;
     }
 
     /// Records the owner of a pull's [`Provenance::Unrecorded`] offset. Returns the change that has to be in force first, if any.
@@ -303,7 +316,7 @@ impl OffsetTable {
         }
         let mut all = self.readers.lock();
         if all.count >= READERS_MAX {
-            *all = Readers { restored_at: all.restored_at, ..Readers::default() };
+            *all = Readers { lost_at: all.lost_at, ..Readers::default() };
         }
         let (connection, address) = (caller.number(), caller.address());
         let reader = Reader { connection, address, channel: Arc::downgrade(caller.channel()), next: offset };
@@ -327,18 +340,18 @@ impl OffsetTable {
 
     /// Records the offset at which a response tells a consumer to continue.
     pub(crate) fn record_response(&self, store: &MessageStore, consumer: Consumer<'_>, next: i64) {
-        let Some(restored_at) = self.restored_at(store) else { return };
-        let mut all = self.readers(restored_at);
+        let Some(lost_at) = self.lost_at(store) else { return };
+        let mut all = self.readers(lost_at);
         let mut readers = all.of_queues.get_mut(&consumer.queue_name()).into_iter().flatten();
         if let Some(reader) = readers.find(|reader| reader.is(consumer.caller)) {
             reader.next = next;
         }
     }
 
-    fn readers(&self, restored_at: u64) -> MutexGuard<'_, Readers> {
+    fn readers(&self, lost_at: u64) -> MutexGuard<'_, Readers> {
         let mut all = self.readers.lock();
-        if all.restored_at != restored_at {
-            *all = Readers { restored_at, ..Readers::default() };
+        if all.lost_at != lost_at {
+            *all = Readers { lost_at, ..Readers::default() };
         }
         all
     }
