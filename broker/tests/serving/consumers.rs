@@ -14,9 +14,9 @@ use protocol::body::{
     LockBatchRequestBody, LockBatchResponseBody, MessageModel, MessageQueue, UnlockBatchRequestBody,
 };
 use protocol::header::{
-    ConsumerSendMsgBackRequestHeader, GetConsumerConnectionListRequestHeader,
-    GetConsumerListByGroupRequestHeader, GetConsumerRunningInfoRequestHeader, ReplyMessageRequestHeader,
-    UnregisterClientRequestHeader,
+    ConsumerSendMsgBackRequestHeader, DeleteSubscriptionGroupRequestHeader,
+    GetConsumerConnectionListRequestHeader, GetConsumerListByGroupRequestHeader,
+    GetConsumerRunningInfoRequestHeader, ReplyMessageRequestHeader, UnregisterClientRequestHeader,
 };
 use protocol::{RemotingCommand, RequestCode};
 use tempfile::TempDir;
@@ -305,6 +305,36 @@ async fn a_heartbeat_makes_the_retry_topic_and_a_producers_makes_nothing() {
         Some((1, 2))
     );
     assert!(parts.groups.get("PG").is_none());
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_heartbeat_restores_what_has_changed_since_the_last() {
+    let served = start(&[]).await;
+    let (client, other, parts) = (served.client(), served.client(), served.broker.parts());
+    let mut heartbeat = consumer("c1", "G", "TopicA", "*", 1);
+    heartbeat.consumer_data_set[0].subscription_data_set.truncate(1);
+    client.heartbeat(&heartbeat).await;
+
+    let delete = DeleteSubscriptionGroupRequestHeader { group_name: "G".into(), clean_offset: true };
+    assert_eq!(client.ask(RequestCode::DeleteSubscriptionGroup, &delete).await.code, 0);
+    client.heartbeat(&heartbeat).await;
+    assert!(parts.groups.get("G").is_some());
+
+    let (client_id, consumer_group) = ("c1".into(), Some("G".into()));
+    let leave = UnregisterClientRequestHeader { client_id, producer_group: None, consumer_group };
+    client.ask(RequestCode::UnregisterClient, &leave).await;
+    client.heartbeat(&heartbeat).await;
+    assert_eq!(members(&client, "G").await.1, ["c1"]);
+
+    let mut of_other = consumer("c2", "G", "TopicB", "*", 1);
+    of_other.consumer_data_set[0].subscription_data_set.truncate(1);
+    other.heartbeat(&of_other).await;
+    client.heartbeat(&heartbeat).await;
+    let header = GetConsumerConnectionListRequestHeader { consumer_group: "G".into() };
+    let listed = client.ask(RequestCode::GetConsumerConnectionList, &header).await;
+    let topics = ConsumerConnection::decode(&listed.body).unwrap().subscription_table.into_keys();
+    assert_eq!(Vec::from_iter(topics), ["TopicA"]);
     served.stop().await;
 }
 
