@@ -92,7 +92,7 @@ impl ClientCommands {
                 return false;
             }
         };
-        let message = half.to_message();
+        let message = half.to_message(language);
         let transaction_id = TransactionId {
             physical_offset: half.view().physical_offset as i64,
             queue_offset: half.view().queue_offset as i64,
@@ -131,7 +131,7 @@ impl ClientCommands {
             }
             Some(RequestCode::ConsumeMessageDirectly) => match Delivered::parse(&request.body) {
                 Ok(message) => self.question(within, done, |nonce| {
-                    let message = Some(message.to_message());
+                    let message = Some(message.to_message(LanguageCode::Unknown));
                     Command::VerifyMessageCommand(VerifyMessageCommand { nonce, message })
                 }),
                 Err(error) => done(Ok(failure(&error.to_string()))),

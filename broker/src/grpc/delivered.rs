@@ -13,7 +13,7 @@ use md5::Digest as _;
 use protocol::error::MessageError;
 use protocol::message::{MessageExt, MessageView};
 use protocol::properties as names;
-use protocol::{light, sys_flag, topic};
+use protocol::{LanguageCode, light, sys_flag, topic};
 use runtime::Runtime;
 
 /// The system properties that consumers also get as user properties, as from RocketMQ. A send drops them, so that an application can
@@ -28,12 +28,21 @@ pub(super) fn is_system(name: &str) -> bool {
 
 /// A larger message, or a compressed one, is converted on another thread than those of the network.
 const BYTES_HERE_MAX: usize = 64 << 10;
+/// The limit for a message whose digest is a CRC32.
+const CRC_BYTES_HERE_MAX: usize = 1 << 20;
+/// The clients that write a CRC32 in hex. That of Node.js writes it in decimal. Source: `MessageView` of each in apache/rocketmq-clients.
+const HEX_CRC_CLIENTS: [LanguageCode; 6] = {
+    use LanguageCode::{Cpp, Dotnet, Go, Java, Python, Rust};
+    [Java, Go, Dotnet, Rust, Cpp, Python]
+};
 
-/// The message of a record, which was read before.
-pub(super) async fn message_of(runtime: &Runtime, record: Bytes) -> Option<Message> {
-    let convert = |record: &Bytes| Some(Delivered::parse(record).ok()?.to_message());
-    let is_compressed = Delivered::parse(&record).ok()?.view.sys_flag & sys_flag::COMPRESSED != 0;
-    if is_compressed || record.len() > BYTES_HERE_MAX {
+/// The message of a record, which was read before, for a client of this language.
+pub(super) async fn message_of(runtime: &Runtime, record: Bytes, language: LanguageCode) -> Option<Message> {
+    let convert = move |record: &Bytes| Some(Delivered::parse(record).ok()?.to_message(language));
+    let view = Delivered::parse(&record).ok()?.view;
+    let is_quick = record.len() <= BYTES_HERE_MAX
+        || (record.len() <= CRC_BYTES_HERE_MAX && crc_for(view.body, language).is_some());
+    if view.sys_flag & sys_flag::COMPRESSED != 0 || !is_quick {
         return runtime.blocking(move || convert(&record)).await;
     }
     convert(&record)
@@ -56,12 +65,12 @@ impl<'a> Delivered<'a> {
         &self.view
     }
 
-    /// The message as a client gets it.
-    pub(super) fn to_message(self) -> Message {
+    /// The message as a client of this language gets it.
+    pub(super) fn to_message(self, language: LanguageCode) -> Message {
         let Self { record, view } = self;
         let (body, encoding) = plain_body(record, &view);
         let mut system = SystemProperties {
-            body_digest: Some(digest(&body)),
+            body_digest: Some(digest(&body, language)),
             body_encoding: encoding as i32,
             born_timestamp: Some(Timestamp::from_ms(view.born_timestamp)),
             store_timestamp: Some(Timestamp::from_ms(view.store_timestamp)),
@@ -132,8 +141,16 @@ fn plain_body(record: &Bytes, view: &MessageView<'_>) -> (Bytes, Encoding) {
     }
 }
 
-/// Clients write the other digests in different ways, so that only this one fits all.
-fn digest(body: &[u8]) -> Digest {
+/// The CRC32 of a body, if this client accepts it in hex. Some clients write leading zeros and others do not, so it must have none.
+fn crc_for(body: &[u8], language: LanguageCode) -> Option<u32> {
+    HEX_CRC_CLIENTS.contains(&language).then(|| crc32fast::hash(body)).filter(|crc| *crc >= 0x1000_0000)
+}
+
+/// An MD5 fits all clients, but costs both sides far more than a CRC32.
+fn digest(body: &[u8], language: LanguageCode) -> Digest {
+    if let Some(crc) = crc_for(body, language) {
+        return Digest { r#type: DigestType::Crc32 as i32, checksum: format!("{crc:X}") };
+    }
     Digest { r#type: DigestType::Md5 as i32, checksum: HEXUPPER.encode(&md5::Md5::digest(body)) }
 }
 
@@ -196,7 +213,7 @@ mod tests {
         let properties = "TAGS\u{1}t\u{2}KEYS\u{1}k1 k2\u{2}UNIQ_KEY\u{1}01AB\u{2}color\u{1}red\u{2}__SHARDINGKEY\u{1}g\u{2}\
                           __transactionId__\u{1}x\u{2}PGROUP\u{1}p\u{2}";
         let record = stored(b"abc", 0, properties);
-        let message = Delivered::parse(&record).unwrap().to_message();
+        let message = Delivered::parse(&record).unwrap().to_message(LanguageCode::Unknown);
         let seen = [("color", "red"), ("__SHARDINGKEY", "g"), ("__transactionId__", "x")];
         assert_eq!(
             message.user_properties,
@@ -212,10 +229,25 @@ mod tests {
     }
 
     #[test]
+    fn a_client_gets_a_crc32_only_if_it_spells_that_as_the_others_do() {
+        let of = |body, language| {
+            let digest = digest(body, language);
+            (digest.r#type(), digest.checksum.len())
+        };
+        // zlib.crc32 gives 0x352441C2 for "abc", and 0x06B9DF6F for "c".
+        assert_eq!(digest(b"abc", LanguageCode::Java).checksum, "352441C2");
+        assert_eq!(of(b"abc", LanguageCode::Python), (DigestType::Crc32, 8));
+        assert_eq!(of(b"c", LanguageCode::Java), (DigestType::Md5, 32));
+        for language in [LanguageCode::Http, LanguageCode::NodeJs, LanguageCode::Unknown] {
+            assert_eq!(of(b"abc", language), (DigestType::Md5, 32));
+        }
+    }
+
+    #[test]
     fn a_compressed_body_is_delivered_plain() {
         let body = b"hello ".repeat(1_000);
         let record = stored(&compress(&body), sys_flag::COMPRESSED, "");
-        let message = Delivered::parse(&record).unwrap().to_message();
+        let message = Delivered::parse(&record).unwrap().to_message(LanguageCode::Java);
         assert_eq!(message.body, body);
         let system = message.system_properties.unwrap();
         assert_eq!(system.body_encoding, Encoding::Identity as i32);

@@ -93,8 +93,9 @@ impl Delivery {
             self.written.extend(self.unwritten.pop_front().map(|popped| popped.handle));
         }
         let popped = self.unwritten.front()?;
+        let client = &self.response.client;
         let mut message =
-            message_of(&self.response.client.shared.parts.runtime, popped.record.clone()).await?;
+            message_of(&client.shared.parts.runtime, popped.record.clone(), client.language).await?;
         if let Some(system) = &mut message.system_properties {
             system.receipt_handle = Some(popped.handle.clone());
             system.invisible_duration = Some(Duration::from_ms(self.invisible_ms));

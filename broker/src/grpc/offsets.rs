@@ -128,8 +128,8 @@ pub(super) fn pull(
             Err(status) => (status, Vec::new(), None),
         };
         let messages = stream::iter(records).filter_map(move |record| {
-            let runtime = client.shared.parts.runtime.clone();
-            async move { Some(Content::Message(Box::new(message_of(&runtime, record).await?))) }
+            let (runtime, language) = (client.shared.parts.runtime.clone(), client.language);
+            async move { Some(Content::Message(Box::new(message_of(&runtime, record, language).await?))) }
         });
         let next = next.into_iter().map(Content::NextOffset);
         stream::iter([Content::Status(status)]).chain(messages).chain(stream::iter(next))
