@@ -33,7 +33,7 @@ pub fn store_config(config: &Config) -> StoreConfig {
 
 /// The most files of consume queues that may stay open: clients get at most half of the descriptors, and the log needs some.
 fn queue_files(open_files: u64) -> usize {
-    const WANTED: u64 = 512;
+    const WANTED: u64 = 4_096;
     WANTED.min(open_files / 8) as usize
 }
 

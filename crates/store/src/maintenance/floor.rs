@@ -181,11 +181,18 @@ impl QueuePositions for StoreState {
 
 fn first_position(segments: &Segments, queue: &ConsumeQueue, from: u64) -> Result<u64, StoreError> {
     let (max, from) = (queue.max_offset(), from.max(queue.min_offset()));
-    let offset = if from < max { queue.behind_hole(from)? } else { max };
-    if offset >= max {
+    if from >= max {
         return Ok(u64::MAX);
     }
-    match queue.unit(offset)? {
+    let mut unit = queue.unit(from)?;
+    if unit.is_none_or(|unit| unit.is_hole()) {
+        let offset = queue.behind_hole(from)?;
+        if offset >= max {
+            return Ok(u64::MAX);
+        }
+        unit = queue.unit(offset)?;
+    }
+    match unit {
         // A damaged unit must not lift the floor.
         Some(unit) if is_true(segments, queue, &unit)? => Ok(unit.physical_offset),
         _ => Ok(0),

@@ -111,6 +111,15 @@ impl StoreState {
         offset: u64,
     ) -> Result<Option<Bytes>, StoreError> {
         let Some(unit) = self.unit(queue, offset)? else { return Ok(None) };
+        self.message_of(queue, offset, unit)
+    }
+
+    fn message_of(
+        &self,
+        queue: &ConsumeQueue,
+        offset: u64,
+        unit: ConsumeQueueUnit,
+    ) -> Result<Option<Bytes>, StoreError> {
         match VerifiedQueue::new(self, queue, VerifiedRead::new(self)).message(offset, &[unit])? {
             Met::Message(message) => Ok(Some(message)),
             Met::Gone { .. } => Ok(None),
@@ -120,7 +129,7 @@ impl StoreState {
     /// The store time of the message at an offset of a queue.
     pub(crate) fn store_time(&self, queue: &ConsumeQueue, offset: u64) -> Result<Option<i64>, StoreError> {
         let Some(unit) = self.unit(queue, offset)? else { return Ok(None) };
-        self.time_of(self.message_in_queue(queue, offset)?, unit.physical_offset)
+        self.time_of(self.message_of(queue, offset, unit)?, unit.physical_offset)
     }
 
     /// The store time of a message that was read at a position. That of a lost one is still better than none, which would make it older
@@ -133,14 +142,19 @@ impl StoreState {
         Ok(store_timestamp(&head).filter(|stored| *stored >= 0))
     }
 
-    /// The time that a search uses for the message at an offset of a queue.
-    fn search_time(&self, queue: &ConsumeQueue, offset: u64) -> Result<Option<i64>, StoreError> {
-        let Some(unit) = self.unit(queue, offset)? else { return Ok(None) };
-        let stored = self.time_of(self.message_in_queue(queue, offset)?, unit.physical_offset)?;
-        Ok(stored.map(|stored| self.set_backs.read().search_time(unit.physical_offset, stored)))
+    /// The offset of a queue's first message from this one on, and the time that a search uses for it.
+    fn search_time(&self, queue: &ConsumeQueue, from: u64) -> Result<(u64, Option<i64>), StoreError> {
+        let (mut offset, mut unit) = (from, self.unit(queue, from)?);
+        if unit.is_none() {
+            offset = queue.behind_hole(from)?;
+            unit = self.unit(queue, offset)?;
+        }
+        let Some(unit) = unit else { return Ok((offset, None)) };
+        let stored = self.time_of(self.message_of(queue, offset, unit)?, unit.physical_offset)?;
+        Ok((offset, stored.map(|stored| self.set_backs.read().search_time(unit.physical_offset, stored))))
     }
 
-    /// The same for the message at a position of the log.
+    /// The time that a search uses for the message at a position of the log.
     pub(crate) fn search_time_at(&self, position: u64) -> Result<Option<i64>, StoreError> {
         let stored = self.time_of(self.message_at(position)?, position)?;
         Ok(stored.map(|stored| self.set_backs.read().search_time(position, stored)))
@@ -175,8 +189,8 @@ impl StoreState {
         while low < high {
             let middle = low + (high - low) / 2;
             // An offset without a message has the time of the next one.
-            let message = queue.behind_hole(middle)?;
-            if boundary.is_before(self.search_time(queue, message)?, timestamp) && message < high {
+            let (message, time) = self.search_time(queue, middle)?;
+            if boundary.is_before(time, timestamp) && message < high {
                 low = message + 1;
             } else {
                 high = middle;
