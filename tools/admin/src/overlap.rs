@@ -1,24 +1,29 @@
 //! Overlaps requests, so that a long list costs few round trips.
 //!
-//! Always true: results have the order of their items. Two levels of either kind have at most 1,024 requests in flight to a server.
-//! A Trireme broker queues 2,500 of one connection, and RocketMQ's broker 10,000 of all tools.
+//! Always true: results have the order of their items. A session has at most [`IN_FLIGHT_MAX`] requests in flight to a server.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use protocol::{RemotingCommand, ResponseCode};
 use remoting::RemotingError;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::session::Session;
 
 /// Few, because a response may hold messages.
 const ASKED_AT_ONCE: usize = 16;
-/// The items in one batch of [`Lookups`].
-const LOOKUPS_AT_ONCE: usize = 32;
+/// The least and the most items in one batch of [`Lookups`].
+const BATCH_MIN: usize = 32;
+const BATCH_MAX: usize = 512;
+/// A batch that takes longer has waited for a server, and not only for its round trips. In RocketMQ, locks wait with it.
+const QUICK: Duration = Duration::from_millis(400);
+/// A Trireme broker queues 2,500 requests of one connection, and RocketMQ's broker 10,000 of all tools.
+const IN_FLIGHT_MAX: usize = 1_024;
 
 /// Calls `ask` for each item, some at a time.
 pub async fn ask_all<T, F: Future>(
@@ -33,8 +38,8 @@ pub async fn ask_all<T, F: Future>(
 /// Replaces a loop that asks the same servers about many topics, groups or queues. Its requests must change nothing, and must
 /// not be for clients: RocketMQ's broker blocks one of its 16 threads for tools and locks while it asks a client.
 ///
-/// It asks about a batch of items at once. A server may be too slow for that, and commands count a failed request as zero or skip it.
-/// So after a sign of overload it asks about each item of that batch again, alone.
+/// It asks about a batch of items at once, and batches grow while they are quick. A server may be too slow for one, and commands count a
+/// failed request as zero or skip it. So after a sign of overload it asks about those items again: in the least batches, and then alone.
 ///
 /// No request is in flight while the caller has a result, so a reader that blocks the output causes no timeout.
 pub(crate) struct Lookups<'a, T, A, R> {
@@ -43,22 +48,22 @@ pub(crate) struct Lookups<'a, T, A, R> {
     waiting: VecDeque<T>,
     /// The results for the first waiting items; `None` for one that must be asked about alone.
     batch: VecDeque<Option<R>>,
+    /// The size of the next batch, and the most that it may grow to.
+    size: usize,
+    size_max: usize,
 }
 
 impl<'a, T: Copy, A: Fn(T) -> F, F: Future<Output = R>, R> Lookups<'a, T, A, R> {
     /// `ask` must make its requests through `session`.
     pub fn new(session: &'a Session, items: impl IntoIterator<Item = T>, ask: A) -> Self {
-        Self { session, ask, waiting: items.into_iter().collect(), batch: VecDeque::new() }
+        let waiting = items.into_iter().collect();
+        Self { session, ask, waiting, batch: VecDeque::new(), size: BATCH_MIN, size_max: BATCH_MAX }
     }
 
     /// The next item with its result.
     pub async fn next(&mut self) -> Option<(T, R)> {
-        if self.batch.is_empty() && self.waiting.len() > 1 {
-            let overloads = self.session.overloads.count();
-            let asked = Vec::from_iter(self.waiting.iter().copied().take(LOOKUPS_AT_ONCE).map(&self.ask));
-            let results = join_all(asked).await;
-            let is_valid = self.session.overloads.count() == overloads;
-            self.batch = results.into_iter().map(|result| is_valid.then_some(result)).collect();
+        while self.batch.is_empty() && self.waiting.len() > 1 {
+            self.ask_batch().await;
         }
         let item = self.waiting.pop_front()?;
         let result = match self.batch.pop_front().flatten() {
@@ -66,6 +71,21 @@ impl<'a, T: Copy, A: Fn(T) -> F, F: Future<Output = R>, R> Lookups<'a, T, A, R> 
             None => (self.ask)(item).await,
         };
         Some((item, result))
+    }
+
+    async fn ask_batch(&mut self) {
+        let (overloads, began) = (self.session.overloads.count(), Instant::now());
+        let asked = Vec::from_iter(self.waiting.iter().copied().take(self.size).map(&self.ask));
+        let results = join_all(asked).await;
+        let is_valid = self.session.overloads.count() == overloads;
+        if is_valid || results.len() <= BATCH_MIN {
+            self.batch = results.into_iter().map(|result| is_valid.then_some(result)).collect();
+        }
+        if !is_valid {
+            self.size_max = BATCH_MIN;
+        }
+        let size = if began.elapsed() < QUICK { self.size * 2 } else { self.size / 2 };
+        self.size = size.clamp(BATCH_MIN, self.size_max);
     }
 }
 
@@ -77,6 +97,23 @@ impl<T: Copy, A: Fn(T) -> F, F: Future<Output = Result<V, E>>, V, E> Lookups<'_,
             all.push((item, result?));
         }
         Ok(all)
+    }
+}
+
+/// Limits the requests in flight to each server.
+#[derive(Debug, Default)]
+pub(crate) struct InFlight(Mutex<BTreeMap<String, Arc<Semaphore>>>);
+
+impl InFlight {
+    /// Waits until one more request may go to this server. The request keeps the result until it has ended.
+    pub async fn admit(&self, address: &str) -> Option<OwnedSemaphorePermit> {
+        let places = {
+            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(
+                all.entry(address.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX))),
+            )
+        };
+        places.acquire_owned().await.ok()
     }
 }
 
@@ -112,7 +149,8 @@ impl Overloads {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::time::Duration;
+
+    use futures_util::FutureExt;
 
     use super::*;
 
@@ -147,7 +185,35 @@ mod tests {
             assert_eq!(requests.in_flight.get(), 0);
         }
         assert_eq!(lookups.next().await, None);
-        assert_eq!((requests.begun.get(), requests.in_flight_max.get()), (65, LOOKUPS_AT_ONCE));
+        assert_eq!(requests.begun.get(), 65);
+        assert!(requests.in_flight_max.get() >= BATCH_MIN);
+    }
+
+    #[tokio::test]
+    async fn a_large_batch_that_overloads_a_server_is_asked_again_in_the_least_ones() {
+        let (session, requests) = (Session::start(Some(""), None, None), Requests::default());
+        let busy = Ok(RemotingCommand::response(ResponseCode::SystemBusy));
+        let mut lookups = Lookups::new(&session, 0..70, async |item| {
+            let in_flight = requests.in_flight.get();
+            if in_flight >= BATCH_MIN {
+                session.overloads.note("a", Instant::now(), &busy);
+            }
+            requests.ask(item).await.map(|item| (item, in_flight < BATCH_MIN))
+        });
+        lookups.size = BATCH_MAX;
+        let expected = Vec::from_iter((0..70).map(|item| (item, (item, true))));
+        assert_eq!(lookups.all().await, Ok(expected));
+        assert_eq!(requests.begun.get(), 2 * 70);
+    }
+
+    #[test]
+    fn a_server_with_the_most_requests_in_flight_holds_up_no_other() {
+        let in_flight = InFlight::default();
+        let admit = |address| in_flight.admit(address).now_or_never();
+        let mut places = Vec::from_iter((0..IN_FLIGHT_MAX).map(|_| admit("a").unwrap()));
+        assert!(admit("a").is_none() && admit("b").is_some());
+        places.pop();
+        assert!(admit("a").is_some());
     }
 
     #[test]
@@ -167,6 +233,6 @@ mod tests {
     async fn the_error_of_the_first_item_that_fails_ends_the_lookups() {
         let (session, requests) = (Session::start(Some(""), None, None), Requests::default());
         assert_eq!(Lookups::new(&session, 0..1000, |item| requests.ask(item)).all().await, Err(70));
-        assert_eq!(requests.begun.get(), 3 * LOOKUPS_AT_ONCE);
+        assert!(requests.begun.get() < 1000);
     }
 }

@@ -26,7 +26,7 @@ use remoting::{ClientConfig, NoRequests, RemotingClient, RemotingError};
 
 use crate::absent::Absences;
 use crate::error::AdminError;
-use crate::overlap::Overloads;
+use crate::overlap::{InFlight, Overloads};
 
 /// The id of a master. Source: RocketMQ `MixAll.MASTER_ID`.
 pub const MASTER_ID: i64 = 0;
@@ -55,6 +55,7 @@ pub struct Session {
     pub(crate) credentials_file: Option<PathBuf>,
     has_asked: AtomicBool,
     has_response: AtomicBool,
+    in_flight: InFlight,
     pub(crate) overloads: Overloads,
     pub(crate) absences: Absences,
     /// The first request that a server has denied, until that is reported. Commands skip what fails, and must not hide this.
@@ -88,6 +89,7 @@ impl Session {
             credentials_file: None,
             has_asked: AtomicBool::new(false),
             has_response: AtomicBool::new(false),
+            in_flight: InFlight::default(),
             overloads: Overloads::default(),
             absences: Absences::default(),
             denial: Mutex::default(),
@@ -154,6 +156,7 @@ impl Session {
         command: RemotingCommand,
     ) -> Result<RemotingCommand, AdminError> {
         self.has_asked.store(true, Relaxed);
+        let _place = self.in_flight.admit(address).await;
         let (began, request) = (Instant::now(), command.code);
         let call = self.client.call_after_lookup(address, command, ANSWER_TIMEOUT);
         let response = match &self.hang_watch {
