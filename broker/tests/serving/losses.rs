@@ -138,9 +138,10 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
         ("silent-push", Push, Some(2), false, 10),
         ("push-without-offset", Push, None, true, 10),
         ("lite-pull", Pull, Some(3), true, 10),
-        ("lite-pull-without-offset", Pull, None, true, 10),
+        ("suspended-lite-pull", Pull, Some(2), false, 10),
+        ("job-that-commits", Pull, None, true, 5),
         ("job", Pull, None, false, 5),
-        ("job-with-first-pull", Pull, Some(2), false, 5),
+        ("job-with-first-pull", Pull, Some(0), false, 5),
     ];
     let join = async |at, group, consume_type| {
         let (client, mut heartbeat) = (trio.client(at), consumer("c1", group, "TopicA", "*", 1));
@@ -170,19 +171,20 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
             assert_eq!(client.commit(group, "TopicA", 0, 8).await, 0);
         }
         assert_eq!(new_from(&client, group, 8).await, count, "{group}");
-        assert_eq!(client.commit(group, "TopicA", 0, 13).await, 0);
-        assert_eq!(client.offset(group, "TopicA", Some(false)).await.1, Some(13), "{group}");
+        for commit in [13, 500] {
+            assert_eq!(client.commit(group, "TopicA", 0, commit).await, 0);
+            assert_eq!(client.offset(group, "TopicA", Some(false)).await.1, Some(13), "{group}");
+        }
         assert_eq!(client.commit(group, "TopicA", 0, 9).await, 0);
         let restarted = join((leader + 1) % 3, group, consume_type).await;
         assert_eq!(new_from(&restarted, group, 11).await, 2, "{group} has read past the loss");
     }
-    let new = join(leader, "new", Push).await;
-    new.offset("new", "TopicA", None).await;
-    assert_eq!(
-        new_from(&new, "new", 13).await,
-        0,
-        "a new group that asks for its offset may begin at the end"
-    );
+    // One new group begins at the end, and one before the loss.
+    for (group, from, count) in [("last", 13, 0), ("first", 0, 10)] {
+        let client = join(leader, group, Push).await;
+        client.offset(group, "TopicA", None).await;
+        assert_eq!(new_from(&client, group, from).await, count, "{group} is not moved back");
+    }
     trio.stop().await;
 }
 

@@ -98,8 +98,6 @@ struct Moved {
     lost_max: i64,
     /// The connection that has since begun to read without an old commit.
     begun_by: Option<u64>,
-    /// Whether it has committed one of them.
-    commits: bool,
 }
 
 impl Readers {
@@ -132,20 +130,12 @@ impl Readers {
         })
     }
 
-    /// Whether a consumer has shown that it does not keep its offsets itself.
-    fn relies_on_group(&self, consumer: Consumer<'_>, named: &NamedOffset<'_>) -> bool {
-        named.is_commit
-            || named.membership == Membership::Clustering { is_push: true }
-            || self.moved.get(&consumer.host_and_queue()).is_some_and(|moved| moved.commits)
-    }
-
-    fn note_lost(&mut self, consumer: Consumer<'_>, named: &NamedOffset<'_>) {
+    fn note_lost(&mut self, consumer: Consumer<'_>, offset: i64) {
         if self.moved.len() >= READERS_MAX {
             self.moved.clear();
         }
         let moved = self.moved.entry(consumer.host_and_queue()).or_default();
-        let (lost_max, commits) = (named.offset.max(moved.lost_max), named.is_commit || moved.commits);
-        *moved = Moved { lost_max, begun_by: None, commits };
+        *moved = Moved { lost_max: offset.max(moved.lost_max), begun_by: None };
     }
 
     fn asked_by(&mut self, caller: &Caller, (topic, queue): (&str, u32)) -> &mut Asked {
@@ -211,19 +201,17 @@ impl OffsetTable {
         };
         let stored = self.get(group, topic, queue);
         let named = NamedOffset { offset, is_commit, group, membership: membership(), stored };
-        let is_late = self.restored_at(store).is_none();
-        let missed = if is_late {
-            self.may_still_skip(store, consumer, &named, lost_at)?.then_some(lost_at)
-        } else {
+        let missed = if self.restored_at(store).is_some() {
             self.losses.first_missed(named.owner().as_deref(), topic, queue, store)
+        } else if let Some(provenance) = self.exempt_after_day(store, consumer, &named, lost_at)? {
+            return Ok(provenance);
+        } else {
+            Some(lost_at)
         };
         let Some(position) = missed else { return Ok(Provenance::Trusted) };
         let seen = {
             let readers = self.readers(lost_at);
             let seen = readers.seen(consumer, &named);
-            if is_late && !readers.relies_on_group(consumer, &named) {
-                return Ok(Provenance::Unrecorded(None));
-            }
             if is_commit && readers.is_old_commit(consumer, offset, seen) { Seen::Nothing } else { seen }
         };
         let is_foreign = self.losses.has_foreign_offsets(store);
@@ -236,30 +224,39 @@ impl OffsetTable {
             _ => end_at_loss(store, topic, queue, position).map(signed),
         })?;
         if let Provenance::Lost(_) = provenance {
-            self.readers(lost_at).note_lost(consumer, &named);
+            self.readers(lost_at).note_lost(consumer, offset);
         }
         Ok(provenance)
     }
 
-    /// After the day of an epoch: whether the consumer's group has yet to read the queue past the loss. It may have been stuck or
-    /// suspended all that time, or have lost its topic too.
-    fn may_still_skip(
+    /// After the day of an epoch, an offset is judged only if its group relies on the broker's offsets, and has not read the queue past
+    /// the loss. Its consumer may have been stuck or suspended all that time. Returns the provenance of any other offset.
+    fn exempt_after_day(
         &self,
         store: &MessageStore,
         consumer: Consumer<'_>,
         named: &NamedOffset<'_>,
         lost_at: u64,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<Option<Provenance>, StoreError> {
         let Consumer { group, topic, queue, .. } = consumer;
-        Ok(match (&named.membership, self.newest(group, topic, queue)) {
-            (Membership::Broadcasting(_), _) => false,
-            (_, Some(stored)) => stored <= signed(end_at_loss(store, topic, queue, lost_at)?),
-            // A tool sets the offset of a new group. Java's lite pull consumer commits an old one also in an empty queue.
-            (Membership::Unknown, None) if named.is_commit => {
-                named.offset > signed(store.max_offset(topic, queue))
+        let end = signed(store.max_offset(topic, queue));
+        // In a queue without messages, Java's lite pull consumer never stops committing its offset of the lost log.
+        if named.is_commit && named.offset > end {
+            return Ok(Some(Provenance::Lost(end)));
+        }
+        let is_push = named.membership == Membership::Clustering { is_push: true };
+        let relies_on_group = match self.newest(group, topic, queue) {
+            _ if matches!(named.membership, Membership::Broadcasting(_)) => {
+                return Ok(Some(Provenance::Trusted));
             }
-            (_, None) => !self.first_pulls.is_expected(consumer),
-        })
+            Some(stored) if stored > signed(end_at_loss(store, topic, queue, lost_at)?) => {
+                return Ok(Some(Provenance::Trusted));
+            }
+            Some(stored) => is_push || stored > 0,
+            None => is_push && !self.first_pulls.is_expected(consumer),
+        };
+        // The group may get an offset before the consumer's next pull, which is then judged.
+        Ok((!relies_on_group).then_some(Provenance::Unrecorded(None)))
     }
 
     /// Records and returns the response to a client that asks for the end of a queue, or for a time, where the queue has `offset`.
