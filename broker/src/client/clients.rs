@@ -26,7 +26,7 @@ use super::consumers::{ConsumerGroup, ConsumerSettings};
 use super::copied::PeerList;
 use super::lite_channels::LiteChannels;
 use super::members::text_of;
-use super::registry::{Client, ClientRegistry, Registered, RegistryLimits};
+use super::registry::{Client, ClientRegistry, LastHeartbeat, Registered, RegistryLimits};
 use crate::config::LiveConfig;
 use crate::consumer_group::{GroupTable, is_system_group};
 use crate::consumer_offset::OffsetTable;
@@ -249,8 +249,8 @@ impl Clients {
     }
 
     /// Keeps a heartbeat that was registered whole, so that [`Self::renew`] can take its repeats.
-    pub(super) fn keep_heartbeat(&self, connection_id: u64, hash: u64, data: HeartbeatData) {
-        self.registry.write().keep_heartbeat(connection_id, hash, data);
+    pub(super) fn keep_heartbeat(&self, connection_id: u64, last: LastHeartbeat) {
+        self.registry.write().keep_heartbeat(connection_id, last);
     }
 
     /// Renews a client whose heartbeat repeats its last one. Returns false if that has to be registered again.

@@ -15,6 +15,7 @@ use protocol::{RequestCode, perm, sys_flag, topic};
 use super::clients::{Clients, Sender};
 use super::limits::{check_client_id, check_heartbeat, check_name};
 use super::namespaces::namespace_of;
+use super::registry::LastHeartbeat;
 use super::relayed_clients::RelayedClients;
 use super::wanted::{FilterError, Wanted};
 use crate::beginning::{Beginnings, Place};
@@ -29,7 +30,7 @@ use crate::topic::TopicWriter;
 
 /// In CHECK_CLIENT_CONFIG: a gRPC endpoint asks only whether the client passes the guard. In the response: this broker checks users.
 pub(crate) const AUTHENTICATE: &str = "authenticate";
-/// A larger heartbeat is decoded each time, so that a connection keeps little memory.
+/// A larger heartbeat is registered each time, so that a connection keeps little memory.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// What heartbeats and related requests need.
@@ -61,11 +62,19 @@ async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer 
     let (connection_id, user, namespace) =
         (request.caller.number(), request.user(), namespace_of(&request.command));
     let (language, version) = (request.command.language, request.command.version);
-    let hash = hash_of((request.body(), user, namespace, language, version));
-    if service.renew(connection_id, hash) {
+    let (sender_hash, body_hash) = (hash_of((user, namespace, language, version)), hash_of(request.body()));
+    let last =
+        service.clients.read().last_heartbeat(connection_id).filter(|last| last.sender_hash == sender_hash);
+    if last
+        .as_ref()
+        .is_some_and(|last| last.body_hash == body_hash && service.renew(connection_id, &last.data))
+    {
         return Ok(success());
     }
-    let mut data = HeartbeatData::decode(request.body())?;
+    let mut data = sorted(HeartbeatData::decode(request.body())?);
+    if last.is_some_and(|last| last.data == data && service.renew(connection_id, &data)) {
+        return Ok(success());
+    }
     check_heartbeat(&data)?;
     if data.client_id.is_empty() {
         service.report_missing_id(&request, &data);
@@ -85,18 +94,25 @@ async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer 
     }
     let is_whole = !data.client_id.is_empty() && data.consumer_data_set.len() == groups;
     if is_whole && request.body().len() <= KEPT_BYTES_MAX {
-        service.clients.keep_heartbeat(connection_id, hash, data);
+        service.clients.keep_heartbeat(connection_id, LastHeartbeat { sender_hash, body_hash, data });
     }
     Ok(success())
 }
 
+/// Java lists the groups of a client in another order each time.
+fn sorted(mut data: HeartbeatData) -> HeartbeatData {
+    data.producer_data_set.sort_by(|one, other| one.group_name.cmp(&other.group_name));
+    data.consumer_data_set.sort_by(|one, other| one.group_name.cmp(&other.group_name));
+    for consumer in &mut data.consumer_data_set {
+        consumer.subscription_data_set.sort_by(|one, other| one.topic.cmp(&other.topic));
+    }
+    data
+}
+
 impl HeartbeatRequests {
     /// Takes a heartbeat that repeats the last one of its connection, unless that would change or create anything.
-    fn renew(&self, connection_id: u64, hash: u64) -> bool {
-        let last = self.clients.read().last_heartbeat(connection_id, hash);
-        last.is_some_and(|data| {
-            !(self.log.is_leader() && self.is_any_missing(&data)) && self.clients.renew(connection_id, &data)
-        })
+    fn renew(&self, connection_id: u64, data: &HeartbeatData) -> bool {
+        !(self.log.is_leader() && self.is_any_missing(data)) && self.clients.renew(connection_id, data)
     }
 
     /// In a rolling deployment, old members may be assigned all queues of a topic that only new ones read. No pull would then begin it.

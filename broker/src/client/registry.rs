@@ -5,7 +5,7 @@
 
 mod repeats;
 
-use self::repeats::LastHeartbeat;
+pub(super) use self::repeats::LastHeartbeat;
 use super::consumers::{ConsumerGroup, ConsumerSettings};
 use super::copied::CopiedGroups;
 use super::departed::{DepartedGroup, DepartedGroups};
@@ -107,7 +107,7 @@ struct Memberships {
     producers: HashSet<Box<str>>,
     /// For each group the bytes of the subscriptions in its last heartbeat.
     consumers: HashMap<Box<str>, usize>,
-    last: Option<LastHeartbeat>,
+    last: Option<Arc<LastHeartbeat>>,
 }
 
 impl Memberships {

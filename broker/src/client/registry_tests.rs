@@ -58,9 +58,8 @@ fn a_repeated_heartbeat_renews_its_client_in_all_of_its_groups() {
         producer_data_set: vec![ProducerData { group_name: "P".into() }],
         ..HeartbeatData::default()
     };
-    registry.keep_heartbeat(1, 7, data);
-    assert!(registry.last_heartbeat(1, 8).is_none() && registry.last_heartbeat(2, 7).is_none());
-    let data = registry.last_heartbeat(1, 7).expect("kept");
+    registry.keep_heartbeat(1, LastHeartbeat { sender_hash: 0, body_hash: 0, data: data.clone() });
+    assert!(registry.last_heartbeat(1).is_some() && registry.last_heartbeat(2).is_none());
     assert!(registry.renew(1, &data, (now + minute, 0)));
     assert!(registry.expire(now + 2 * minute, minute).connections.is_empty());
 
@@ -68,7 +67,7 @@ fn a_repeated_heartbeat_renews_its_client_in_all_of_its_groups() {
     registry.register_consumer("G", broadcasting, vec![subscribe("T", "*", 1)], &client(2, now));
     assert!(!registry.renew(1, &data, (now + minute, 0)), "the group has other settings");
     registry.closed(1, now);
-    assert!(registry.last_heartbeat(1, 7).is_none());
+    assert!(registry.last_heartbeat(1).is_none());
 }
 
 #[test]

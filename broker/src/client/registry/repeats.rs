@@ -1,4 +1,4 @@
-//! Heartbeats that repeat the last one of their connection, as nearly all do. They are neither decoded nor registered again.
+//! Heartbeats that repeat the last one of their connection, as nearly all do. They are not registered again.
 //!
 //! Always true: a heartbeat only renews its client if registering it would change nothing else.
 
@@ -12,32 +12,27 @@ use crate::client::consumers::{ConsumerGroup, ConsumerSettings};
 
 /// A heartbeat that was registered whole.
 #[derive(Debug)]
-pub(super) struct LastHeartbeat {
-    /// The hash of its body and its sender.
-    hash: u64,
-    data: Arc<HeartbeatData>,
+pub(in crate::client) struct LastHeartbeat {
+    /// The hash of what its header says about the client.
+    pub(in crate::client) sender_hash: u64,
+    pub(in crate::client) body_hash: u64,
+    pub(in crate::client) data: HeartbeatData,
 }
 
 impl<C: Clone> ClientRegistry<C> {
     /// Keeps a heartbeat that has just been registered, until its connection is closed.
-    pub(in crate::client) fn keep_heartbeat(&mut self, connection_id: u64, hash: u64, data: HeartbeatData) {
+    pub(in crate::client) fn keep_heartbeat(&mut self, connection_id: u64, last: LastHeartbeat) {
         if let Some(memberships) = self.connections.get_mut(&connection_id) {
-            memberships.last = Some(LastHeartbeat { hash, data: Arc::new(data) });
+            memberships.last = Some(Arc::new(last));
         }
     }
 
-    /// The last heartbeat of a connection, if it has this hash.
-    pub(in crate::client) fn last_heartbeat(
-        &self,
-        connection_id: u64,
-        hash: u64,
-    ) -> Option<Arc<HeartbeatData>> {
-        let last = self.connections.get(&connection_id)?.last.as_ref()?;
-        (last.hash == hash).then(|| Arc::clone(&last.data))
+    pub(in crate::client) fn last_heartbeat(&self, connection_id: u64) -> Option<Arc<LastHeartbeat>> {
+        self.connections.get(&connection_id)?.last.clone()
     }
 
     /// Renews a client whose heartbeat repeats its last one. Returns false if that has to be registered again, because a group has
-    /// changed since. While any filter changes, each heartbeat counts.
+    /// changed since. While a group's filters change, each of its heartbeats counts.
     pub(in crate::client) fn renew(
         &mut self,
         connection_id: u64,
@@ -47,16 +42,15 @@ impl<C: Clone> ClientRegistry<C> {
         let renew = |client: Option<&mut Client<C>>| {
             client.map(|client| (client.last_heartbeat, client.last_heartbeat_ms) = (now, now_ms)).is_some()
         };
-        !self.filters.has_changed()
-            && data.consumer_data_set.iter().all(|consumer| {
-                let group = self.consumers.get_mut(consumer.group_name.as_str());
-                let group = group.filter(|group| group.knows(connection_id, consumer));
-                renew(group.and_then(|group| group.members.get_mut(&connection_id)))
-            })
-            && data.producer_data_set.iter().all(|producer| {
-                let group = self.producers.groups.get_mut(producer.group_name.as_str());
-                renew(group.and_then(|members| members.get_mut(&connection_id)))
-            })
+        data.consumer_data_set.iter().all(|consumer| {
+            let name = consumer.group_name.as_str();
+            let group = self.consumers.get_mut(name).filter(|group| group.knows(connection_id, consumer));
+            !self.filters.has_changed_in(name)
+                && renew(group.and_then(|group| group.members.get_mut(&connection_id)))
+        }) && data.producer_data_set.iter().all(|producer| {
+            let group = self.producers.groups.get_mut(producer.group_name.as_str());
+            renew(group.and_then(|members| members.get_mut(&connection_id)))
+        })
     }
 }
 
