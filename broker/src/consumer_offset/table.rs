@@ -119,6 +119,8 @@ type Groups = HashMap<Arc<str>, Topics>;
 #[derive(Debug)]
 pub struct OffsetTable {
     groups: RwLock<Groups>,
+    /// Each topic of `groups` with each of its groups. It changes under the write lock of that.
+    by_topic: Mutex<BTreeSet<(Arc<str>, Arc<str>)>>,
     /// The number of committed offsets. It is the same on all replicas, and so are the offsets that are refused beyond the limit.
     count: AtomicUsize,
     /// The number of queues that consumers have named, including those without a committed offset.
@@ -149,6 +151,7 @@ impl OffsetTable {
     pub fn new(limit: usize) -> Self {
         Self {
             groups: RwLock::default(),
+            by_topic: Mutex::default(),
             count: AtomicUsize::new(0),
             places: AtomicUsize::new(0),
             limit,
@@ -216,11 +219,10 @@ impl OffsetTable {
 
     /// The consumer groups that have offsets in a topic. The position of the open dead letters belongs to no consumer.
     pub fn groups_of(&self, topic: &str) -> BTreeSet<String> {
-        let groups = self.groups.read();
-        let consuming = groups
-            .iter()
-            .filter(|(group, topics)| &***group != DEAD_LETTERS_GROUP && topics.contains_key(topic));
-        consuming.map(|(group, _)| group.to_string()).collect()
+        let by_topic = self.by_topic.lock();
+        let pairs =
+            by_topic.range((Arc::from(topic), Arc::default())..).take_while(|(name, _)| **name == *topic);
+        pairs.map(|(_, group)| group.to_string()).filter(|group| group != DEAD_LETTERS_GROUP).collect()
     }
 
     /// Every offset: `(group, topic)` → queue → offset. Groups are read one after the other.
@@ -290,7 +292,12 @@ impl OffsetTable {
     /// Adds a queue.
     fn add_place<T>(&self, group: &str, topic: &str, queue: u32, look: impl FnOnce(&QueueOffset) -> T) -> T {
         let mut groups = self.groups.write();
-        let queues = groups.entry(group.into()).or_default().entry(topic.into()).or_default();
+        let topics = groups.entry(group.into());
+        let group = Arc::clone(topics.key());
+        let queues = topics.or_default().entry(topic.into()).or_insert_with_key(|topic| {
+            self.by_topic.lock().insert((Arc::clone(topic), group));
+            HashMap::new()
+        });
         let place = queues.entry(queue).or_insert_with(|| {
             if self.places.fetch_add(1, Ordering::Relaxed) + 1 == self.limit {
                 tracing::error!(
@@ -311,6 +318,7 @@ impl OffsetTable {
                 topics.retain(|topic, queues| {
                     let is_gone = is_gone(group, topic);
                     if is_gone {
+                        self.by_topic.lock().remove(&(Arc::clone(topic), Arc::clone(group)));
                         self.places.fetch_sub(queues.len(), Ordering::Relaxed);
                         for (queue, offset) in committed(queues) {
                             let mut digest = self.digest.lock();

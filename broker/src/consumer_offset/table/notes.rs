@@ -102,6 +102,7 @@ impl OffsetTable {
         let Some(topics) = groups.get_mut(group) else { return };
         if topics.get(topic).is_some_and(|queues| committed(queues).is_empty()) {
             self.places.fetch_sub(topics.remove(topic).map_or(0, |queues| queues.len()), Ordering::Relaxed);
+            self.by_topic.lock().remove(&(topic.into(), group.into()));
         }
         if topics.is_empty() {
             groups.remove(group);
