@@ -247,6 +247,7 @@ fn groups_and_topics_find_each_other() {
     assert_eq!(offsets.get("H", "T", 0), Some(1));
     apply(&offsets, OffsetChange::RemoveGroup { group: "G".into() });
     assert!(offsets.topics_of("G").is_empty());
+    assert_eq!(offsets.groups_of("U"), BTreeSet::from(["H".to_owned(), "K".to_owned()]));
     assert_eq!(offsets.all().len(), 3);
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use progress::{Provenance, ResetStep};
+use progress::{Membership, Provenance, ResetStep};
 use protocol::header::PullMessageRequestHeader;
 use protocol::{ResponseCode, sys_flag};
 use runtime::{Pool, Runtime, of_process};
@@ -206,6 +206,7 @@ impl Puller {
             Some(queue) => (queue.min_offset()..queue.max_offset()).contains(&offset),
             None => offset < store.max_offset(topic, queue) && offset >= store.min_offset(topic, queue),
         };
+        let commits = header.sys_flag & sys_flag::pull::COMMIT_OFFSET != 0;
         let (clients, number) = (&self.parts.clients, caller.number());
         let mixed = clients
             .mixed_read(consumer.group, topic, FilterOf::Connection(number))
@@ -219,7 +220,7 @@ impl Puller {
             && (self.parts.offsets.get(&header.consumer_group, topic, queue).is_some()
                 || !self.parts.offsets.first_pulls.is_expected(consumer))
             && (self.parts.offsets.restored_at(store).is_none() || self.parts.log.is_leader())
-            && matches!(self.provenance(consumer, header.queue_offset), Ok(Provenance::Trusted))
+            && matches!(self.provenance(consumer, header.queue_offset, commits), Ok(Provenance::Trusted))
     }
 
     /// The first run of a pull: notes its offset, answers with a reset if one waits, otherwise reads.
@@ -227,7 +228,7 @@ impl Puller {
         let parts = &self.parts;
         if parts.log.has_lease() {
             let (group, topic, queue) = (&pull.group.config.group_name, pull.topic.name(), pull.queue);
-            match self.provenance(pull.consumer(), pull.offset) {
+            match self.provenance(pull.consumer(), pull.offset, pull.commit.is_some()) {
                 Ok(Provenance::Trusted) => {}
                 Ok(Provenance::Unrecorded(owner)) => {
                     if pull.commit.is_some_and(|commit| commit <= pull.offset) {
@@ -268,9 +269,19 @@ impl Puller {
         if self.is_far(&pull) { self.run_elsewhere(pull, Self::run) } else { self.run(pull) }
     }
 
-    fn provenance(&self, consumer: Consumer<'_>, offset: i64) -> Result<Provenance, StoreError> {
+    /// Only the pull of a push consumer `commits`. It may arrive before the heartbeat.
+    fn provenance(
+        &self,
+        consumer: Consumer<'_>,
+        offset: i64,
+        commits: bool,
+    ) -> Result<Provenance, StoreError> {
         let PullerParts { offsets, store, clients, .. } = &self.parts;
-        offsets.provenance(store, consumer, || clients.membership(consumer.group, consumer.caller), offset)
+        let membership = || match clients.membership(consumer.group, consumer.caller) {
+            Membership::Unknown if commits => Membership::Clustering { is_push: true },
+            known => known,
+        };
+        offsets.provenance(store, consumer, membership, offset)
     }
 
     /// Starts a consumer's first pull of a queue since a loss or a reset again, once the log has recorded it.

@@ -139,7 +139,6 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
         ("push-without-offset", Push, None, true, 10),
         ("lite-pull", Pull, Some(3), true, 10),
         ("suspended-lite-pull", Pull, Some(2), false, 10),
-        ("job-that-commits", Pull, None, true, 5),
         ("job", Pull, None, false, 5),
         ("job-with-first-pull", Pull, Some(0), false, 5),
     ];
@@ -156,6 +155,7 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
             assert_eq!(client.commit(group, "TopicA", 0, stored).await, 0);
         }
     }
+    trio.client(leader).pull("before-heartbeat", "TopicA", 0, 0).await;
     assert_eq!(
         trio.client(leader).pull("job", "TopicA", 0, 8).await.code,
         21,
@@ -179,6 +179,12 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
         let restarted = join((leader + 1) % 3, group, consume_type).await;
         assert_eq!(new_from(&restarted, group, 11).await, 2, "{group} has read past the loss");
     }
+    let resumed = trio.client(leader);
+    assert_eq!(resumed.commit("before-heartbeat", "TopicA", 0, 8).await, 0);
+    let mut header = pull_header("before-heartbeat", "TopicA", 0, 8);
+    (header.sys_flag, header.commit_offset) = (header.sys_flag | sys_flag::pull::COMMIT_OFFSET, 8);
+    let moved = resumed.pull_with(&header).await;
+    assert_eq!((moved.code, moved.next), (21, 3));
     // One new group begins at the end, and one before the loss.
     for (group, from, count) in [("last", 13, 0), ("first", 0, 10)] {
         let client = join(leader, group, Push).await;

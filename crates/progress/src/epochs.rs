@@ -142,13 +142,8 @@ impl Epochs {
     }
 
     /// Whether a consumer may name an offset of another group's log, which says nothing about any message of this one.
-    pub fn has_foreign_offsets(&self, horizon: Horizon) -> bool {
-        // Its epoch may have been merged with an older one.
-        let lasts_until = |position| {
-            let mut epochs = self.earlier.iter().chain([&self.latest]);
-            epochs.any(|epoch| epoch.restored_at <= position && horizon.now_ms < epoch.ends_ms())
-        };
-        self.foreign_at.is_some_and(|position| position >= horizon.log_start && lasts_until(position))
+    pub fn has_foreign_offsets(&self, log_start: u64) -> bool {
+        self.foreign_at.is_some_and(|position| position >= log_start)
     }
 
     /// Applies a change of the log.

@@ -35,14 +35,9 @@ fn each_epoch_ends_a_day_after_its_date() {
         assert!(state.lacks_date() && state.ends_ms() == i64::MAX);
         state.date(began_ms);
     }
-    let at = |now_ms| {
-        let horizon = Horizon { log_start: 0, now_ms };
-        (state.first_missed(None, "T", 0, horizon), state.has_foreign_offsets(horizon))
-    };
-    assert_eq!(
-        [-1, 0, 5].map(|ms| at(LASTS_MS + ms)),
-        [(Some(100), true), (Some(200), false), (None, false)]
-    );
+    let at = |now_ms| state.first_missed(None, "T", 0, Horizon { log_start: 0, now_ms });
+    assert_eq!([-1, 0, 5].map(|ms| at(LASTS_MS + ms)), [Some(100), Some(200), None]);
+    assert!(state.has_foreign_offsets(100) && !state.has_foreign_offsets(101));
     assert_eq!(serde_json::from_slice::<Epochs>(&serde_json::to_vec(&state).unwrap()).unwrap(), state);
 }
 

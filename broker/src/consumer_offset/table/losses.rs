@@ -38,6 +38,7 @@ pub(super) struct Losses {
 }
 
 impl Losses {
+    /// The position of the first loss since a consumer was last verified, however long ago that was.
     pub(super) fn first_missed(
         &self,
         consumer: Option<&str>,
@@ -45,11 +46,11 @@ impl Losses {
         queue: u32,
         store: &MessageStore,
     ) -> Option<u64> {
-        self.state.read().first_missed(consumer, topic, queue, horizon(store))
+        self.state.read().first_missed(consumer, topic, queue, Horizon { now_ms: i64::MIN, ..horizon(store) })
     }
 
     pub(super) fn has_foreign_offsets(&self, store: &MessageStore) -> bool {
-        self.state.read().has_foreign_offsets(horizon(store))
+        self.state.read().has_foreign_offsets(store.commit_log_min())
     }
 
     pub(super) fn snapshot(&self) -> Epochs {
@@ -123,10 +124,10 @@ impl OffsetTable {
         self.lost_at(store).filter(|position| *position != EMPTY_LOG)
     }
 
-    /// The offset of a queue's first message after the earliest such loss; 0 if the queue cannot be read.
+    /// The offset of a queue's first message after the earliest loss of the last day; 0 if the queue cannot be read.
     pub(crate) fn first_since_restore(&self, store: &MessageStore, topic: &str, queue: u32) -> Option<u64> {
         self.restored_at(store)?;
-        let position = self.losses.first_missed(None, topic, queue, store)?;
+        let position = self.losses.state.read().first_missed(None, topic, queue, horizon(store))?;
         Some(end_at_loss(store, topic, queue, position).unwrap_or(0))
     }
 

@@ -89,6 +89,8 @@ pub(super) struct Readers {
     asked: HashMap<(u64, SocketAddr, Arc<str>, u32), Asked>,
     /// By host, so that it outlasts a connection.
     moved: HashMap<(IpAddr, QueueName), Moved>,
+    /// Where each queue ended at the loss.
+    ends: HashMap<(Arc<str>, u32), i64>,
 }
 
 /// A consumer that has named offsets of the lost log.
@@ -201,13 +203,12 @@ impl OffsetTable {
         };
         let stored = self.get(group, topic, queue);
         let named = NamedOffset { offset, is_commit, group, membership: membership(), stored };
-        let missed = if self.restored_at(store).is_some() {
-            self.losses.first_missed(named.owner().as_deref(), topic, queue, store)
-        } else if let Some(provenance) = self.exempt_after_day(store, consumer, &named, lost_at)? {
+        if self.restored_at(store).is_none()
+            && let Some(provenance) = self.exempt_after_day(store, consumer, &named, lost_at)?
+        {
             return Ok(provenance);
-        } else {
-            Some(lost_at)
-        };
+        }
+        let missed = self.losses.first_missed(named.owner().as_deref(), topic, queue, store);
         let Some(position) = missed else { return Ok(Provenance::Trusted) };
         let seen = {
             let readers = self.readers(lost_at);
@@ -229,8 +230,8 @@ impl OffsetTable {
         Ok(provenance)
     }
 
-    /// After the day of an epoch, an offset is judged only if its group relies on the broker's offsets, and has not read the queue past
-    /// the loss. Its consumer may have been stuck or suspended all that time. Returns the provenance of any other offset.
+    /// The provenance of an offset that is no longer judged after the day of an epoch. Any other consumer may have been stuck or
+    /// suspended all that time.
     fn exempt_after_day(
         &self,
         store: &MessageStore,
@@ -239,24 +240,41 @@ impl OffsetTable {
         lost_at: u64,
     ) -> Result<Option<Provenance>, StoreError> {
         let Consumer { group, topic, queue, .. } = consumer;
-        let end = signed(store.max_offset(topic, queue));
-        // In a queue without messages, Java's lite pull consumer never stops committing its offset of the lost log.
-        if named.is_commit && named.offset > end {
-            return Ok(Some(Provenance::Lost(end)));
+        if named.is_commit && named.offset > signed(store.max_offset(topic, queue)) {
+            return Ok(None);
         }
-        let is_push = named.membership == Membership::Clustering { is_push: true };
-        let relies_on_group = match self.newest(group, topic, queue) {
-            _ if matches!(named.membership, Membership::Broadcasting(_)) => {
-                return Ok(Some(Provenance::Trusted));
-            }
-            Some(stored) if stored > signed(end_at_loss(store, topic, queue, lost_at)?) => {
-                return Ok(Some(Provenance::Trusted));
-            }
-            Some(stored) => is_push || stored > 0,
-            None => is_push && !self.first_pulls.is_expected(consumer),
+        let stored = self.newest(group, topic, queue);
+        let has_passed_loss = match stored {
+            Some(stored) => stored > self.known_end_at_loss(store, (topic, queue), lost_at)?,
+            None => false,
         };
-        // The group may get an offset before the consumer's next pull, which is then judged.
-        Ok((!relies_on_group).then_some(Provenance::Unrecorded(None)))
+        if has_passed_loss || matches!(named.membership, Membership::Broadcasting(_)) {
+            return Ok(Some(Provenance::Trusted));
+        }
+        let is_new_group = stored.is_none() && self.first_pulls.is_expected(consumer);
+        let may_be_job = named.membership != Membership::Clustering { is_push: true } && stored <= Some(0);
+        // The connection is recorded, so that its commits count.
+        Ok((!named.is_commit && (is_new_group || may_be_job)).then_some(Provenance::Unrecorded(None)))
+    }
+
+    /// The end that a queue had at the last loss. It is searched once, because each pull needs it.
+    fn known_end_at_loss(
+        &self,
+        store: &MessageStore,
+        (topic, queue): (&str, u32),
+        lost_at: u64,
+    ) -> Result<i64, StoreError> {
+        let name = (Arc::from(topic), queue);
+        if let Some(end) = self.readers(lost_at).ends.get(&name) {
+            return Ok(*end);
+        }
+        let end = signed(end_at_loss(store, topic, queue, lost_at)?);
+        let ends = &mut self.readers(lost_at).ends;
+        if ends.len() >= READERS_MAX {
+            ends.clear();
+        }
+        ends.insert(name, end);
+        Ok(end)
     }
 
     /// Records and returns the response to a client that asks for the end of a queue, or for a time, where the queue has `offset`.
