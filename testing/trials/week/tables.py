@@ -57,7 +57,7 @@ def of_cuts(costs: list[Cost], titles: dict[str, str]) -> str:
 
 
 def of_pauses(costs: list[Cost], titles: dict[str, str]) -> str:
-    """The table of tools/bench/RESULTS.md, from the events of all weeks."""
+    """The table of each client's longest pauses, from the events of all weeks."""
     columns = {title: [cost for cost in costs if cost.period.event == event] for event, title in FAULTS.items()}
     columns["a planned step"] = [cost for cost in costs if cost.period.cause is Cause.SERVERS]
     return longest(columns, titles)
