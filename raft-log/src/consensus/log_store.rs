@@ -117,6 +117,18 @@ impl LogStore {
         }
     }
 
+    /// A cut or a purge finds its entry by the headers before it. This makes one attempt to repair each of those that is committed.
+    async fn repair_way_to(&self, index: u64) {
+        let mut repaired = None;
+        while let Err(LogError::Damaged { position, .. }) = self.log.header(index)
+            && repaired < Some(position)
+            && position < committed_end(&self.replica)
+            && self.repair.repair(&self.replica, position).await.is_ok()
+        {
+            repaired = Some(position);
+        }
+    }
+
     /// After a failure the state of the log is unknown. The owner is notified before openraft stops.
     fn fail<T>(&self, outcome: Result<T, LogError>) -> io::Result<T> {
         outcome.map_err(|error| {
@@ -204,10 +216,14 @@ impl RaftLogStorage<Types> for LogStore {
             last.map(|last| last.index) >= applied || self.log.committed().map(|id| id.index) >= applied,
             "a cut after {last:?} would remove applied entries, up to {applied:?}"
         );
+        if let Some(last) = last {
+            self.repair_way_to(last.index).await;
+        }
         self.once_there_is_room(|| self.log.truncate_after(last)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.repair_way_to(upto.index).await;
         self.fail(self.log.purge(upto.into()))
     }
 }

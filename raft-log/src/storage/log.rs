@@ -81,6 +81,12 @@ pub(crate) struct Tail {
     pub(crate) first_position: u64,
 }
 
+impl Tail {
+    fn has(&self, index: u64) -> bool {
+        self.first.is_some_and(|first| first <= index) && self.last.is_some_and(|last| index <= last.index)
+    }
+}
+
 /// Where a log goes on when a snapshot replaces it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reset {
@@ -239,7 +245,7 @@ impl Log {
         let (cut, crc) = {
             let tail = self.tail.read();
             let next = last.map_or(0, |last| last.index + 1).max(tail.first.unwrap_or(0));
-            if self.find(&tail, next)?.is_none() {
+            if !tail.has(next) {
                 return Ok(());
             }
             match last.map_or(Ok(None), |last| self.find(&tail, last.index))? {
@@ -449,9 +455,7 @@ impl Log {
     }
 
     fn find(&self, tail: &Tail, wanted: u64) -> Result<Option<EntryHeader>, LogError> {
-        let is_there = tail.first.is_some_and(|first| first <= wanted)
-            && tail.last.is_some_and(|last| wanted <= last.index);
-        if !is_there {
+        if !tail.has(wanted) {
             return Ok(None);
         }
         let Some((mut index, mut position)) = tail.index.floor(wanted) else {

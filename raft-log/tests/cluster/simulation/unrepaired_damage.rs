@@ -7,7 +7,7 @@ use disk::Disk;
 use raft_log::FlushMode;
 use tokio::time::{sleep, timeout};
 
-use super::world::{SEGMENT_BYTES, Simulation, paused_runtime};
+use super::world::{SEGMENT_BYTES, Simulation, host, paused_runtime};
 
 /// A leader reads the entries for a member that is down at most so long before it sends them.
 const READ_AHEAD: Duration = Duration::from_secs(5);
@@ -43,6 +43,31 @@ fn a_leader_waits_for_the_member_that_has_a_committed_entry() {
         simulation.converge().await;
         assert_eq!(*simulation.fatal.lock().unwrap(), [].into());
     });
+}
+
+#[test]
+fn a_deposed_leader_cuts_its_log_although_headers_around_the_cut_are_damaged() {
+    const MAGIC_AT: u64 = 4;
+    for is_committed in [true, false] {
+        paused_runtime().block_on(async {
+            let (simulation, leader, followers) = group().await;
+            let before = simulation.logs[&leader].applied().1;
+            simulation.write(1).await;
+            simulation.converge().await;
+            let after = simulation.logs[&leader].applied().1;
+            followers.iter().for_each(|node| simulation.network.cut(host(leader), host(*node)));
+            let uncommitted = timeout(Duration::from_secs(10), simulation.propose(leader, 9)).await;
+            assert!(!matches!(uncommitted, Ok(Ok(_))));
+            simulation
+                .until(|logs| followers.into_iter().find(|node| logs[node].status().borrow().ready))
+                .await;
+            damage(&simulation, leader, if is_committed { before } else { after } + MAGIC_AT);
+            followers.iter().for_each(|node| simulation.network.mend(host(leader), host(*node)));
+            sleep(Duration::from_secs(10)).await;
+            assert_eq!(*simulation.fatal.lock().unwrap(), [].into());
+            simulation.converge().await;
+        });
+    }
 }
 
 #[test]
