@@ -91,8 +91,10 @@ fn offset_of(
         stored => stored,
     };
     service.expect_first_pull(consumer, offset);
-    service.offsets.record_question(&service.store, consumer, offset.is_none());
-    let offset = offset.ok_or(BrokerError::OffsetUnknown)?;
+    let Some(offset) = offset else {
+        service.offsets.record_missing(&service.store, &request.caller, (header.topic.as_str(), queue));
+        return Err(BrokerError::OffsetUnknown);
+    };
     Ok(success().with_header(&QueryConsumerOffsetResponseHeader { offset }))
 }
 

@@ -149,7 +149,6 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
         client.heartbeat(&heartbeat).await;
         client
     };
-    assert_eq!(join(leader, "job-that-asks", Pull).await.commit("job-that-asks", "TopicA", 0, 2).await, 0);
     for (group, consume_type, stored, ..) in cases {
         let client = join(leader, group, consume_type).await;
         if let Some(stored) = stored {
@@ -179,11 +178,6 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
         assert_eq!(client.commit(group, "TopicA", 0, 9).await, 0);
         let restarted = join((leader + 1) % 3, group, consume_type).await;
         assert_eq!(new_from(&restarted, group, 11).await, 2, "{group} has read past the loss");
-    }
-    for at in [leader, (leader + 1) % 3] {
-        let job = join(at, "job-that-asks", Pull).await;
-        assert_eq!(job.offset("job-that-asks", "TopicA", None).await.1, Some(2));
-        assert_eq!(new_from(&job, "job-that-asks", 8).await, 5, "it has started since the loss");
     }
     let resumed = trio.client(leader);
     assert_eq!(resumed.commit("before-heartbeat", "TopicA", 0, 8).await, 0);

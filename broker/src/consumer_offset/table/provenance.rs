@@ -13,7 +13,7 @@ use protocol::topic::{DEAD_LETTERS_GROUP, PROBE_GROUP};
 use store::{MessageStore, StoreError};
 
 use super::losses::{end_at_loss, loss_change};
-use super::{OffsetTable, QueueName, hash_of};
+use super::{OffsetTable, QueueName};
 use crate::request::{Caller, ClientChannel, signed};
 use crate::state::Change;
 
@@ -73,8 +73,6 @@ impl Reader {
 struct Asked {
     /// The last offset that it has got for the end, or for a time.
     offset: Option<i64>,
-    /// The hash of the last group whose offset it has asked for. Its consumer has started in the present log.
-    group: Option<u64>,
     /// Whether it has asked for its group's offset, and got none. Then it keeps none itself, whether or not a heartbeat has said so.
     lacks_group_offset: bool,
     /// By group: where its consumer with offsets of its own was told to continue, until it has.
@@ -125,11 +123,6 @@ impl Readers {
         } else {
             Seen::Nothing
         }
-    }
-
-    fn has_asked_for_offset(&self, Consumer { group, topic, queue, caller }: Consumer<'_>) -> bool {
-        let asked = self.asked.get(&(caller.number(), caller.address(), topic.into(), queue));
-        asked.is_some_and(|asked| asked.group == Some(hash_of(group)))
     }
 
     /// Whether a commit may be one that its consumer has kept from the lost log.
@@ -259,8 +252,7 @@ impl OffsetTable {
             return Ok(Some(Provenance::Trusted));
         }
         let is_new_group = stored.is_none() && self.first_pulls.is_expected(consumer);
-        let may_be_job = named.membership != Membership::Clustering { is_push: true }
-            && (stored <= Some(0) || self.readers(lost_at).has_asked_for_offset(consumer));
+        let may_be_job = named.membership != Membership::Clustering { is_push: true } && stored <= Some(0);
         // The connection is recorded, so that its commits count.
         Ok((!named.is_commit && (is_new_group || may_be_job)).then_some(Provenance::Unrecorded(None)))
     }
@@ -318,16 +310,12 @@ impl OffsetTable {
         }
     }
 
-    /// Records that a client has asked for its group's offset. One that `is_missing` may have been lost with the log.
-    pub(crate) fn record_question(&self, store: &MessageStore, consumer: Consumer<'_>, is_missing: bool) {
-        let Consumer { group, topic, queue, caller } = consumer;
+    /// Records that a client has asked for the offset of a group that has none in this queue. It may have been lost with the log.
+    pub(crate) fn record_missing(&self, store: &MessageStore, caller: &Caller, (topic, queue): (&str, u32)) {
         let Some(lost_at) = self.lost_at(store).filter(|_| store.max_offset(topic, queue) > 0) else {
             return;
         };
-        let mut readers = self.readers(lost_at);
-        let asked = readers.asked_by(caller, (topic, queue));
-        asked.group = Some(hash_of(group));
-        asked.lacks_group_offset |= is_missing;
+        self.readers(lost_at).asked_by(caller, (topic, queue)).lacks_group_offset = true;
     }
 
     /// Records the owner of a pull's [`Provenance::Unrecorded`] offset. Returns the change that has to be in force first, if any.
