@@ -71,7 +71,7 @@ impl RepeatedSends {
         position: u64,
         now: Instant,
     ) -> Result<(), BrokerError> {
-        store.messages_since(position, &mut |record| {
+        store.sound_messages_since(position, &mut |record| {
             if let Ok(message) = MessageView::parse(record)
                 && let Some(key) = sent_key(&message)
             {

@@ -244,12 +244,26 @@ impl MessageStore {
 
     /// Calls `found` with each visible message behind `from`, in the order of the log. A message must begin or end at `from`.
     /// It skips what retention deletes meanwhile, and fails at damage that another replica can repair.
-    pub fn messages_since(&self, mut from: u64, found: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
-        let (segments, limit) = (&self.state.segments, self.applied());
+    pub fn messages_since(&self, from: u64, found: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
         // The walk checks the entries that it enters, and may begin inside one.
         self.message_at(from)?;
+        self.walk_since(from, LogReader::over_lost, found)
+    }
+
+    /// Like [`Self::messages_since`], but it skips all damage.
+    pub fn sound_messages_since(&self, from: u64, found: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+        self.walk_since(from, LogReader::over_damage, found)
+    }
+
+    fn walk_since<'a>(
+        &'a self,
+        mut from: u64,
+        at_damage: fn(LogReader<'a>) -> LogReader<'a>,
+        found: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), StoreError> {
+        let (segments, limit) = (&self.state.segments, self.applied());
         loop {
-            let mut reader = LogReader::new(segments, from.max(segments.start()), limit).over_lost();
+            let mut reader = at_damage(LogReader::new(segments, from.max(segments.start()), limit));
             let walked = reader.walk(&mut |record| {
                 found(record.bytes);
                 Ok(true)

@@ -203,6 +203,11 @@ async fn nothing_is_built_on_a_damaged_entry() {
     let waits = |done: Result<(), StoreError>| matches!(done, Err(StoreError::RepairPending { .. }));
     assert!(waits(store.check_segment(0..end)));
     assert!(waits(store.messages_since(0, &mut |_| {})));
+    let mut last = 0;
+    let mut note =
+        |record: &[u8]| last = protocol::message::MessageView::parse(record).unwrap().physical_offset;
+    store.sound_messages_since(0, &mut note).unwrap();
+    assert_eq!(last, replica.sent[5].0, "only a search for retries goes on after it");
     assert!(waits(store.offset_by_time("T", 0, 0, Boundary::Lower).map(drop)));
     store.reset_queues(0, store::KnownEnds::Forgotten).unwrap();
     assert!(waits(store.apply_log(0, end, &|_| None)));
