@@ -6,6 +6,7 @@
 
 mod appending;
 mod opening;
+mod tail;
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -31,6 +32,7 @@ use crate::storage::slot_file::SlotFile;
 use crate::storage::vote::{Vote, VoteFile};
 
 pub(crate) use opening::{Opening, position_of};
+pub(crate) use tail::Tail;
 
 /// The newest part of the log is read without checking it again, until there is a reason for doubt.
 const UNCHECKED_BYTES: u64 = 64 * 1024 * 1024;
@@ -62,29 +64,6 @@ pub(crate) struct Log {
     pub(crate) lost_power: bool,
     /// Copying a leader's raw bytes was interrupted: the snapshot that came before them must not be used.
     pub(crate) lost_copy: bool,
-}
-
-/// Where the log begins and ends.
-#[derive(Debug)]
-pub(crate) struct Tail {
-    pub(crate) index: Index,
-    /// The index of the first entry that is not purged.
-    pub(crate) first: Option<u64>,
-    pub(crate) last: Option<EntryId>,
-    pub(crate) last_crc: u32,
-    /// Where the last entry ends.
-    pub(crate) end: u64,
-    /// The last purged entry.
-    pub(crate) purged: Option<EntryId>,
-    pub(crate) purged_crc: u32,
-    /// Where the first entry begins that is not purged.
-    pub(crate) first_position: u64,
-}
-
-impl Tail {
-    fn has(&self, index: u64) -> bool {
-        self.first.is_some_and(|first| first <= index) && self.last.is_some_and(|last| index <= last.index)
-    }
 }
 
 /// Where a log goes on when a snapshot replaces it.

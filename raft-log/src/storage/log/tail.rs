@@ -1,0 +1,27 @@
+//! What a log keeps in memory about its entries.
+
+use crate::storage::entry_header::EntryId;
+use crate::storage::index::Index;
+
+/// Where the log begins and ends.
+#[derive(Debug)]
+pub(crate) struct Tail {
+    pub(crate) index: Index,
+    /// The index of the first entry that is not purged.
+    pub(crate) first: Option<u64>,
+    pub(crate) last: Option<EntryId>,
+    pub(crate) last_crc: u32,
+    /// Where the last entry ends.
+    pub(crate) end: u64,
+    /// The last purged entry.
+    pub(crate) purged: Option<EntryId>,
+    pub(crate) purged_crc: u32,
+    /// Where the first entry begins that is not purged.
+    pub(crate) first_position: u64,
+}
+
+impl Tail {
+    pub(super) fn has(&self, index: u64) -> bool {
+        self.first.is_some_and(|first| first <= index) && self.last.is_some_and(|last| index <= last.index)
+    }
+}
