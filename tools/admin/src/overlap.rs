@@ -1,6 +1,6 @@
 //! Overlaps requests, so that a long list costs few round trips.
 //!
-//! Always true: results have the order of their items. A session has at most [`IN_FLIGHT_MAX`] requests in flight to a server.
+//! Always true: results have the order of their items. A session has at most `IN_FLIGHT_MAX` requests in flight to a server.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
