@@ -1,6 +1,7 @@
 //! Finds the faults of a run that a finding needs.
 
 use super::scenario::Scenario;
+use crate::fault::Fault;
 
 /// Leaves out faults, many at once and then fewer, as long as the run still has the same first finding.
 pub fn shorten(mut scenario: Scenario, findings: impl Fn(&Scenario) -> Vec<String>) -> Scenario {
@@ -10,8 +11,12 @@ pub fn shorten(mut scenario: Scenario, findings: impl Fn(&Scenario) -> Vec<Strin
         let mut from = 0;
         while from < scenario.faults.len() {
             let mut shorter = scenario.clone();
-            shorter.faults.drain(from..(from + part).min(scenario.faults.len()));
-            if findings(&shorter).iter().any(|finding| words(finding) == wanted) {
+            // The later faults strike the machines that a founding adds.
+            let is_needed = shorter
+                .faults
+                .drain(from..(from + part).min(scenario.faults.len()))
+                .any(|planned| planned.fault == Fault::Found);
+            if !is_needed && findings(&shorter).iter().any(|finding| words(finding) == wanted) {
                 scenario = shorter;
             } else {
                 from += part;
