@@ -10,6 +10,7 @@ use store::MessageStore;
 
 use super::copied_tables;
 use crate::auth::AuthGuard;
+use crate::client::{LOCK_FILE, inherited_locks};
 use crate::config::{BrokerRole, Config, Identity, LiveConfig};
 use crate::consumer_group::{GroupChange, GroupTable, system_groups};
 use crate::consumer_offset::OffsetTable;
@@ -115,6 +116,11 @@ impl LogOwner for BrokerOwner {
         let is_missing = |group: &str| self.groups.get(group).is_none();
         changes.extend(self.features.iter().flat_map(|feature| feature.remains_of_groups(&is_missing)));
         changes
+    }
+
+    fn inherited_changes(&self, classic: &MessageStore) -> Vec<Change> {
+        let path = self.config.get().root_dir().join("config").join(LOCK_FILE);
+        inherited_locks(&*self.disk, &path, classic.unix_ms())
     }
 
     fn first_settings(&self, node: String) -> Option<Change> {

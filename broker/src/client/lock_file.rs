@@ -7,7 +7,7 @@
 //! from its queue, because consumers have to drain a full one. Nothing is added after a write that failed, or to the file of an earlier
 //! process.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use disk::{Disk, DiskError, OpenHow, read_whole, replace_file};
 use parking_lot::Mutex;
 use runtime::Runtime;
 
-use super::order_locks::{OrderLocks, SavedLock};
-use crate::state::encode;
+use super::order_locks::{LockChange, OrderLocks, SavedLock};
+use crate::state::{Change, encode};
 
 /// The file's name in `config/`.
 pub(crate) const LOCK_FILE: &str = "orderLocks.json";
@@ -56,10 +56,8 @@ impl LockFile {
         runtime: Runtime,
         tasks: &Tasks,
     ) -> Arc<Self> {
+        read_into(&locks, &*disk, &path);
         let file = Arc::new(Self { locks, disk, path, list: Mutex::default() });
-        if let Err(error) = file.read() {
-            tracing::warn!(%error, "ignoring the saved locks of orderly consumers");
-        }
         tasks.until_stopped("saved locks", Arc::clone(&file).keep_writing(runtime));
         file
     }
@@ -67,17 +65,6 @@ impl LockFile {
     /// Waits until the file has the present owners. Requests that wait together share one write.
     pub(crate) async fn until_written(&self) {
         let _ = tokio::time::timeout(SAVED_WITHIN, self.locks.saver.until_tried()).await;
-    }
-
-    /// The `.bak` is not read: it has locks that were released since.
-    fn read(&self) -> Result<(), DiskError> {
-        let Some(text) = read_whole(&*self.disk, &self.path)? else { return Ok(()) };
-        let mut rest = text.strip_prefix(HEAD).unwrap_or_default();
-        self.locks.load(std::iter::from_fn(|| take_entry(&mut rest)));
-        if rest != TAIL {
-            tracing::warn!(path = %self.path.display(), "ignoring the torn or corrupt end of the saved locks");
-        }
-        Ok(())
     }
 
     async fn keep_writing(self: Arc<Self>, runtime: Runtime) {
@@ -111,6 +98,30 @@ impl LockFile {
         replace_file(&*self.disk, &self.path, &text)?;
         let end = (text.len() - TAIL.len()) as u64;
         Ok((!all.is_empty()).then_some(List { end, end_max: end + end.max(GROWTH_MIN) }))
+    }
+}
+
+/// The changes that give a Raft group the live locks of the master whose store it begins with.
+pub(crate) fn inherited_locks(disk: &dyn Disk, path: &Path, now_ms: i64) -> Vec<Change> {
+    let saved = OrderLocks::new(usize::MAX);
+    read_into(&saved, disk, path);
+    let change = |(group, queue, (client, at_ms)): SavedLock| {
+        LockChange::Lock { group: group.into(), client: client.into(), queues: vec![queue], at_ms }.into()
+    };
+    saved.take_all_to_save(now_ms).into_iter().map(change).collect()
+}
+
+/// The `.bak` is not read: it has locks that were released since.
+fn read_into(locks: &OrderLocks, disk: &dyn Disk, path: &Path) {
+    let text = match read_whole(disk, path) {
+        Ok(Some(text)) => text,
+        Ok(None) => return,
+        Err(error) => return tracing::warn!(%error, "ignoring the saved locks of orderly consumers"),
+    };
+    let mut rest = text.strip_prefix(HEAD).unwrap_or_default();
+    locks.load(std::iter::from_fn(|| take_entry(&mut rest)));
+    if rest != TAIL {
+        tracing::warn!(path = %path.display(), "ignoring the torn or corrupt end of the saved locks");
     }
 }
 

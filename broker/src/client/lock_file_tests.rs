@@ -20,7 +20,7 @@ impl LockFile {
     fn on(disk: Arc<dyn Disk>) -> Self {
         let locks = Arc::new(OrderLocks::new(100_000));
         let file = Self { locks, disk, path: Path::new("/").join(LOCK_FILE), list: Mutex::default() };
-        file.read().unwrap();
+        read_into(&file.locks, &*file.disk, &file.path);
         file
     }
 

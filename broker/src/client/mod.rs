@@ -37,7 +37,7 @@ pub(crate) use forwarded_requests::ForwardedRequests;
 pub(crate) use heartbeat::{AUTHENTICATE, HeartbeatRequests};
 pub(crate) use limits::{CLIENT_ID_BYTES_MAX, EXPRESSION_BYTES_MAX, check_attempt_id, check_name};
 pub(crate) use lists::ClientLists;
-pub(crate) use lock_file::{LOCK_FILE, LockFile};
+pub(crate) use lock_file::{LOCK_FILE, LockFile, inherited_locks};
 pub(crate) use lock_requests::LockRequests;
 pub(crate) use mixed_read::{MixedRead, records};
 pub(crate) use namespaces::{NAMESPACE, kept_namespace};

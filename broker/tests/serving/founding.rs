@@ -1,6 +1,7 @@
 //! A classic store becomes the first replica of a group. No message, topic or offset is lost, whatever happens in between.
 
 use disk::Disk;
+use protocol::body::{Body, LockBatchRequestBody, LockBatchResponseBody, MessageQueue};
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::members::voters;
@@ -63,6 +64,36 @@ async fn a_classic_store_keeps_its_messages_topics_and_offsets_whatever_it_is_st
     trio.client(leader).send("TopicA", 0, "40", "").await;
     assert_has(&trio.client(leader), 2 * MESSAGES + 1, MESSAGES + 7).await;
     trio.start_again(0).await;
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_keeps_the_locks_of_the_master_that_it_begins_with() {
+    let gets_lock = async |client: Client, id: &str| {
+        let body = LockBatchRequestBody {
+            client_id: id.into(),
+            consumer_group: "G".into(),
+            mq_set: [MessageQueue::new("TopicA", "broker-a", 0)].into(),
+            only_this_broker: false,
+        };
+        let request = RemotingCommand::request(RequestCode::LockBatchMq).with_body(body.encode());
+        let response = client.call(request).await;
+        assert_eq!(response.code, 0, "{:?}", response.remark);
+        !LockBatchResponseBody::decode(&response.body).expect("a body").lock_ok_mq_set.is_empty()
+    };
+    let mut trio = Trio::unstarted(&[]);
+    let classic = trio.start_classic(0).await;
+    classic.client().send("TopicA", 0, "first", "").await;
+    assert!(gets_lock(classic.client(), "c1").await);
+    classic.stop().await;
+    for number in 0..3 {
+        trio.start_again(number).await;
+    }
+    assert!(!gets_lock(trio.client(trio.leader().await), "c2").await);
+    until("all vote", || voters(&trio, 0) == 3).await;
+    trio.hand_over_to(1).await;
+    assert!(!gets_lock(trio.client(1), "c2").await, "the other replicas have the lock too");
+    assert!(gets_lock(trio.client(1), "c1").await);
     trio.stop().await;
 }
 

@@ -37,6 +37,11 @@ pub trait LogOwner: Send + Sync + 'static {
     /// requests; existing ones stay as they are.
     fn founding_changes(&self, stamp: Stamp) -> Vec<Change>;
 
+    /// What a classic store keeps outside the files of its tables, for the group that begins with it.
+    fn inherited_changes(&self, _classic: &MessageStore) -> Vec<Change> {
+        Vec::new()
+    }
+
     /// What the leader `node` of a new group records before it serves.
     fn first_settings(&self, _node: String) -> Option<Change> {
         None

@@ -42,7 +42,8 @@ pub(in crate::raft) fn inherit(
             (Recovery::Restart | Recovery::Import, true) => Recovery::Copy,
             (recovery, _) => recovery,
         };
-        let changes = owner.reconcile(&classic, recovery);
+        let mut changes = owner.reconcile(&classic, recovery);
+        changes.extend(owner.inherited_changes(&classic));
         tables.apply(&changes).map_err(ReplicaError::of_state)?;
     }
     classic.close()?;
