@@ -13,7 +13,7 @@ from .traffic import Traffic
 
 INSTALL = f"helm install mq {ARCHIVE} {ON_ONE_NODE} --set image.registry={REGISTRY}"
 # Move this with each release, as in jepsen/build-previous.
-PREVIOUS = "1802d10f"
+PREVIOUS = "0307b92c"
 
 
 def chart_of(commit: str) -> Path:
