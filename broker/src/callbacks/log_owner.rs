@@ -111,7 +111,6 @@ impl LogOwner for BrokerOwner {
         if config.raft.enabled && self.topics.read().is_empty() {
             changes.extend(copied_tables::changes(&*self.disk, &config, stamp));
         }
-        changes.extend(self.offsets.date_epoch(stamp.at_ms));
         changes.extend(self.features.iter().flat_map(|feature| feature.founding_changes()));
         let is_missing = |group: &str| self.groups.get(group).is_none();
         changes.extend(self.features.iter().flat_map(|feature| feature.remains_of_groups(&is_missing)));
@@ -133,7 +132,7 @@ impl LogOwner for BrokerOwner {
         let begins_epoch = match recovery {
             Recovery::Slave => return self.corrections(store),
             Recovery::PowerCut => return vec![OffsetTable::leave_gaps(store)],
-            Recovery::Succession => return vec![OffsetTable::begin_foreign_epoch(store, store.applied())],
+            Recovery::Succession => return vec![OffsetTable::begin_foreign_epoch(store.applied())],
             Recovery::Copy | Recovery::Restore => true,
             Recovery::Import => self.has_offsets_beyond(store),
             Recovery::Restart => false,

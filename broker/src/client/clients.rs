@@ -28,7 +28,7 @@ use super::lite_channels::LiteChannels;
 use super::members::text_of;
 use super::registry::{Client, ClientRegistry, LastHeartbeat, Registered, RegistryLimits};
 use crate::config::LiveConfig;
-use crate::consumer_group::{GroupTable, is_system_group};
+use crate::consumer_group::GroupTable;
 use crate::consumer_offset::OffsetTable;
 use crate::error::BrokerError;
 use crate::request::{Caller, ClientChannel, OtherReplicas};
@@ -81,9 +81,7 @@ impl Clients {
             Some(settings) if settings.message_model == MessageModel::Broadcasting => {
                 Membership::Broadcasting(client_id().map(|id| id.to_string()))
             }
-            Some(settings) => {
-                Membership::Clustering { is_push: settings.relies_on_offsets() && !is_system_group(group) }
-            }
+            Some(_) => Membership::Clustering,
         }
     }
 

@@ -67,9 +67,6 @@ pub(crate) enum OffsetChange {
         /// It travels here because releases without group versions ignore an unknown field, but not an unknown change.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         loss: Option<LossChange>,
-        /// The date for the epochs that have none after this change.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        epoch_ms: Option<i64>,
     },
     /// Resets a group to other offsets.
     Reset { group: String, topic: String, offsets: QueueOffsets },
@@ -89,14 +86,14 @@ impl OffsetChange {
     /// Commits one offset.
     pub(crate) fn commit(group: &str, topic: &str, queue: u32, offset: i64) -> Self {
         let commit = OffsetCommit { group: group.to_owned(), topic: topic.to_owned(), queue, offset };
-        Self::Commit { commits: vec![commit], loss: None, epoch_ms: None }
+        Self::Commit { commits: vec![commit], loss: None }
     }
 }
 
 /// Changes that commit these offsets.
 fn commit_all(commits: Vec<OffsetCommit>) -> Vec<Change> {
     let bytes_of = |commit: &OffsetCommit| commit_bytes(&commit.group, &commit.topic);
-    cut(commits, bytes_of, |commits| OffsetChange::Commit { commits, loss: None, epoch_ms: None }.into())
+    cut(commits, bytes_of, |commits| OffsetChange::Commit { commits, loss: None }.into())
 }
 
 /// The most that a change takes for one offset: the names, and the JSON and the numbers around them.
@@ -360,9 +357,8 @@ impl Table for OffsetTable {
             OffsetChange::Commit { commits, .. } if commits.first().is_some_and(|one| one.offset == NONE) => {
                 self.forget_offsets(&commits);
             }
-            OffsetChange::Commit { commits, loss, epoch_ms } => {
+            OffsetChange::Commit { commits, loss } => {
                 loss.into_iter().for_each(|change| self.apply_loss(change));
-                epoch_ms.into_iter().for_each(|began_ms| self.apply_date(began_ms));
                 for commit in &commits {
                     self.commit(&commit.group, &commit.topic, commit.queue, commit.offset);
                 }

@@ -278,7 +278,7 @@ impl Puller {
     ) -> Result<Provenance, StoreError> {
         let PullerParts { offsets, store, clients, .. } = &self.parts;
         let membership = || match clients.membership(consumer.group, consumer.caller) {
-            Membership::Unknown if commits => Membership::Clustering { is_push: true },
+            Membership::Unknown if commits => Membership::Clustering,
             known => known,
         };
         offsets.provenance(store, consumer, membership, offset)

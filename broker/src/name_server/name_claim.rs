@@ -123,8 +123,7 @@ impl NameClaim {
             server,
             "another store has had this broker name, and its messages are not in this one; its consumers will be moved back"
         );
-        if let Err(error) =
-            begin_epoch(OffsetTable::begin_foreign_epoch(&self.store, position), log, &self.runtime).await
+        if let Err(error) = begin_epoch(OffsetTable::begin_foreign_epoch(position), log, &self.runtime).await
         {
             // A broker serves on a full disk too, so that an operator can make room on it.
             tracing::warn!(%error, "failed to save the loss epoch; consumers may skip messages after a crash");

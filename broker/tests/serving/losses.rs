@@ -128,19 +128,19 @@ async fn after_a_loss_each_consumer_without_a_stored_offset_is_moved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_past_it() {
+async fn no_consumer_skips_a_message_if_it_returns_days_after_a_loss() {
     use ConsumeType::{ConsumeActively as Pull, ConsumePassively as Push};
     let trio = after_loss().await;
     let leader = trio.leader().await;
-    // The group, its kind, its offset from before the loss, whether it commits, and how many of ten new messages it gets from offset 8.
+    // The group, its kind, its offset from before the loss, and whether it commits.
     let cases = [
-        ("push", Push, Some(2), true, 10),
-        ("silent-push", Push, Some(2), false, 10),
-        ("push-without-offset", Push, None, true, 10),
-        ("lite-pull", Pull, Some(3), true, 10),
-        ("suspended-lite-pull", Pull, Some(2), false, 10),
-        ("job", Pull, None, false, 5),
-        ("job-with-first-pull", Pull, Some(0), false, 5),
+        ("push", Push, Some(2), true),
+        ("silent-push", Push, Some(2), false),
+        ("push-without-offset", Push, None, true),
+        ("lite-pull", Pull, Some(3), true),
+        ("suspended-lite-pull", Pull, Some(2), false),
+        ("job", Pull, None, false),
+        ("job-with-first-pull", Pull, Some(0), false),
     ];
     let join = async |at, group, consume_type| {
         let (client, mut heartbeat) = (trio.client(at), consumer("c1", group, "TopicA", "*", 1));
@@ -156,28 +156,23 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
         }
     }
     trio.client(leader).pull("before-heartbeat", "TopicA", 0, 0).await;
-    assert_eq!(
-        trio.client(leader).pull("job", "TopicA", 0, 8).await.code,
-        21,
-        "it is moved on the first day"
-    );
     tokio::time::sleep(Duration::from_secs(5)).await;
-    (0..3).for_each(|number| trio.set_clock_forward(number, 25 * 3_600_000));
+    (0..3).for_each(|number| trio.set_clock_forward(number, 60 * 3_600_000));
     tokio::time::sleep(Duration::from_secs(90)).await;
     send(&trio.client(leader), 10, "new").await;
-    for (group, consume_type, _, commits, count) in cases {
+    for (group, consume_type, _, commits) in cases {
         let client = join(leader, group, consume_type).await;
         if commits {
             assert_eq!(client.commit(group, "TopicA", 0, 8).await, 0);
         }
-        assert_eq!(new_from(&client, group, 8).await, count, "{group}");
+        assert_eq!(new_from(&client, group, 8).await, 10, "{group}");
         for commit in [13, 500] {
             assert_eq!(client.commit(group, "TopicA", 0, commit).await, 0);
             assert_eq!(client.offset(group, "TopicA", Some(false)).await.1, Some(13), "{group}");
         }
-        assert_eq!(client.commit(group, "TopicA", 0, 9).await, 0);
-        let restarted = join((leader + 1) % 3, group, consume_type).await;
-        assert_eq!(new_from(&restarted, group, 11).await, 2, "{group} has read past the loss");
+        assert_eq!(client.commit(group, "TopicA", 0, 5).await, 0);
+        let late_member = join((leader + 1) % 3, group, consume_type).await;
+        assert_eq!(new_from(&late_member, group, 11).await, 8, "{group} continues at its committed offset");
     }
     let resumed = trio.client(leader);
     assert_eq!(resumed.commit("before-heartbeat", "TopicA", 0, 8).await, 0);
@@ -185,12 +180,13 @@ async fn a_day_after_a_loss_a_consumer_is_moved_only_until_its_group_has_read_pa
     (header.sys_flag, header.commit_offset) = (header.sys_flag | sys_flag::pull::COMMIT_OFFSET, 8);
     let moved = resumed.pull_with(&header).await;
     assert_eq!((moved.code, moved.next), (21, 3));
-    // One new group begins at the end, and one before the loss.
-    for (group, from, count) in [("last", 13, 0), ("first", 0, 10)] {
-        let client = join(leader, group, Push).await;
-        client.offset(group, "TopicA", None).await;
-        assert_eq!(new_from(&client, group, from).await, count, "{group} is not moved back");
-    }
+    let lost_offset = join(leader, "lost-offset", Push).await;
+    lost_offset.offset("lost-offset", "TopicA", None).await;
+    assert_eq!(new_from(&lost_offset, "lost-offset", 13).await, 10);
+    let (broadcaster, mut heartbeat) = (trio.client(leader), consumer("c2", "prices", "TopicA", "*", 1));
+    heartbeat.consumer_data_set[0].message_model = MessageModel::Broadcasting;
+    broadcaster.heartbeat(&heartbeat).await;
+    assert_eq!(new_from(&broadcaster, "prices", 8).await, 10);
     trio.stop().await;
 }
 

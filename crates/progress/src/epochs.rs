@@ -12,17 +12,6 @@ use serde::{Deserialize, Serialize};
 const VERIFIED_MAX: usize = 1_000_000;
 /// The most losses that are kept apart, besides the latest.
 const EARLIER_MAX: usize = 3;
-/// The longest time for which an epoch lasts. A small system never deletes the segment in which it began.
-const LASTS_MS: i64 = 24 * 3_600_000;
-
-/// The two measures by which an epoch ends.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Horizon {
-    /// The first position of the log.
-    pub log_start: u64,
-    /// Milliseconds since 1970.
-    pub now_ms: i64,
-}
 
 /// A change of the [`Epochs`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,9 +47,6 @@ pub enum LossChange {
 struct Epoch {
     /// Where the log ended; 0 for no loss.
     restored_at: u64,
-    /// When it began. Release 0.10.0 neither writes nor keeps this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    began_ms: Option<i64>,
     /// Consumer → topic → queues.
     verified: BTreeMap<String, BTreeMap<String, BTreeSet<u32>>>,
     verified_count: usize,
@@ -71,17 +57,9 @@ impl Epoch {
         Self { restored_at, ..Self::default() }
     }
 
-    fn ends_ms(&self) -> i64 {
-        self.began_ms.map_or(i64::MAX, |began_ms| began_ms.saturating_add(LASTS_MS))
-    }
-
-    fn lasts(&self, horizon: Horizon) -> bool {
-        self.restored_at >= horizon.log_start && horizon.now_ms < self.ends_ms()
-    }
-
     fn verify(&mut self, consumer: String, topic: String, queue: u32) {
         if self.verified_count >= VERIFIED_MAX {
-            *self = Self { began_ms: self.began_ms, ..Self::at(self.restored_at) };
+            *self = Self::at(self.restored_at);
         }
         let queues = self.verified.entry(consumer).or_default().entry(topic).or_default();
         self.verified_count += usize::from(queues.insert(queue));
@@ -124,26 +102,9 @@ impl Epochs {
         self.latest.restored_at
     }
 
-    /// When the present epoch ends at the latest, in milliseconds since 1970.
-    pub fn ends_ms(&self) -> i64 {
-        self.latest.ends_ms()
-    }
-
-    /// Whether the present epoch lacks the time of its beginning, and so would not end after a day.
-    pub fn lacks_date(&self) -> bool {
-        self.latest.restored_at > 0 && self.latest.began_ms.is_none()
-    }
-
-    /// Gives the epochs without a date this one.
-    pub fn date(&mut self, began_ms: i64) {
-        for epoch in self.earlier.iter_mut().chain([&mut self.latest]).filter(|epoch| epoch.restored_at > 0) {
-            epoch.began_ms.get_or_insert(began_ms);
-        }
-    }
-
     /// Whether a consumer may name an offset of another group's log, which says nothing about any message of this one.
     pub fn has_foreign_offsets(&self, log_start: u64) -> bool {
-        self.foreign_at.is_some_and(|position| position >= log_start)
+        self.foreign_at >= Some(log_start)
     }
 
     /// Applies a change of the log.
@@ -182,17 +143,17 @@ impl Epochs {
         }
     }
 
-    /// The position of the first loss since the consumer was last verified, among the epochs that last.
+    /// The position of the first loss since the consumer was last verified, as far as the log still reaches.
     pub fn first_missed(
         &self,
         consumer: Option<&str>,
         topic: &str,
         queue: u32,
-        horizon: Horizon,
+        log_start: u64,
     ) -> Option<u64> {
         let epochs = std::iter::once(&self.latest).chain(self.earlier.iter().rev());
         let missed = epochs.take_while(|epoch| !consumer.is_some_and(|name| epoch.has(name, topic, queue)));
-        missed.filter(|epoch| epoch.lasts(horizon)).map(|epoch| epoch.restored_at).min()
+        missed.map(|epoch| epoch.restored_at).filter(|position| *position >= log_start).min()
     }
 }
 
@@ -202,10 +163,7 @@ pub enum Membership {
     /// No member has sent a heartbeat.
     Unknown,
     /// The members share the group's offsets.
-    Clustering {
-        /// Whether they are push consumers, which have no other offsets.
-        is_push: bool,
-    },
+    Clustering,
     /// Each member keeps its own offsets. This one has this client id, if its connection is known.
     Broadcasting(Option<String>),
 }
@@ -289,9 +247,7 @@ impl NamedOffset<'_> {
             Seen::Pulled { .. } if owner.is_none() => return Ok(Provenance::Trusted),
             Seen::Pulled { .. } | Seen::Resumed => return Ok(Provenance::Unrecorded(owner)),
             // A member of a group also asks for the end when the group's offset was lost with the log.
-            Seen::Asked
-                if !matches!(self.membership, Membership::Clustering { .. }) || self.stored.is_some() =>
-            {
+            Seen::Asked if self.membership != Membership::Clustering || self.stored.is_some() => {
                 return Ok(Provenance::Unrecorded(owner));
             }
             Seen::Asked | Seen::Nothing => {}

@@ -4,10 +4,6 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn from(log_start: u64) -> Horizon {
-    Horizon { log_start, now_ms: 0 }
-}
-
 fn verified(consumer: &str) -> LossChange {
     LossChange::Verified { consumer: consumer.to_owned(), topic: "T".to_owned(), queue: 0 }
 }
@@ -19,26 +15,10 @@ fn a_consumer_is_judged_by_the_first_loss_that_it_has_missed() {
         state.apply(LossChange::Restore { position: number * 100, is_foreign: false });
         state.apply(verified(&format!("c{number}")));
     }
-    let missed = |consumer, log_start| state.first_missed(Some(consumer), "T", 0, from(log_start));
+    let missed = |consumer, log_start| state.first_missed(Some(consumer), "T", 0, log_start);
     let all = ["new", "c1", "c2", "c3", "c4", "c5"].map(|consumer| missed(consumer, 0));
     assert_eq!(all, [Some(100), Some(100), Some(300), Some(400), Some(500), None]);
     assert_eq!(missed("new", 350), Some(400));
-}
-
-#[test]
-fn each_epoch_ends_a_day_after_its_date() {
-    let mut state = Epochs::default();
-    state.date(0);
-    assert!(state.is_empty() && !state.lacks_date());
-    for (position, began_ms) in [(100, 0), (200, 5)] {
-        state.apply(LossChange::Restore { position, is_foreign: position == 100 });
-        assert!(state.lacks_date() && state.ends_ms() == i64::MAX);
-        state.date(began_ms);
-    }
-    let at = |now_ms| state.first_missed(None, "T", 0, Horizon { log_start: 0, now_ms });
-    assert_eq!([-1, 0, 5].map(|ms| at(LASTS_MS + ms)), [Some(100), Some(200), None]);
-    assert!(state.has_foreign_offsets(100) && !state.has_foreign_offsets(101));
-    assert_eq!(serde_json::from_slice::<Epochs>(&serde_json::to_vec(&state).unwrap()).unwrap(), state);
 }
 
 #[test]
@@ -46,7 +26,7 @@ fn a_power_cut_becomes_a_loss_epoch_when_queues_stop_leaving_offset_gaps() {
     let mut state = Epochs::default();
     state.apply(LossChange::PowerCut { position: 70 });
     state.apply(LossChange::GapsEnded);
-    assert_eq!((state.power_cut_at, state.first_missed(Some("G"), "T", 0, from(0))), (0, Some(70)));
+    assert_eq!((state.power_cut_at, state.first_missed(Some("G"), "T", 0, 0)), (0, Some(70)));
 }
 
 #[test]
@@ -63,7 +43,7 @@ fn a_restore_forgets_a_power_cut_beyond_its_log() {
 fn a_state_without_earlier_losses_is_read() {
     let text = r#"{"power_cut_at":0,"restored_at":9,"verified":{"G":{"T":[0]}},"verified_count":1}"#;
     let state: Epochs = serde_json::from_str(text).unwrap();
-    assert_eq!(["G", "H"].map(|name| state.first_missed(Some(name), "T", 0, from(0))), [None, Some(9)]);
+    assert_eq!(["G", "H"].map(|name| state.first_missed(Some(name), "T", 0, 0)), [None, Some(9)]);
     assert_eq!(serde_json::from_slice::<Epochs>(&serde_json::to_vec(&state).unwrap()).unwrap(), state);
 }
 
@@ -77,7 +57,7 @@ fn only_a_group_without_an_offset_may_not_begin_at_an_end_that_it_asked_for() {
     assert_eq!(judged(broadcasting, Some(1)), Provenance::Unrecorded(Some("G@c".to_owned())));
     assert_eq!(judged(Membership::Unknown, None), Provenance::Unrecorded(None));
     assert_eq!(judged(Membership::Unknown, Some(1)), Provenance::Unrecorded(None));
-    assert_eq!(judged(Membership::Clustering { is_push: true }, None), Provenance::Lost(3));
+    assert_eq!(judged(Membership::Clustering, None), Provenance::Lost(3));
 }
 
 /// Two groups and two broadcasting clients.
@@ -129,11 +109,11 @@ impl Broker {
         let offset = if is_commit { client.consumed } else { client.offset };
         let seen = if client.is_known { Seen::Pulled { next: client.offset } } else { Seen::Nothing };
         let (group, membership) = match number {
-            0 | 1 => (["G", "H"][number], Membership::Clustering { is_push: true }),
+            0 | 1 => (["G", "H"][number], Membership::Clustering),
             _ => ("B", Membership::Broadcasting(Some(number.to_string()))),
         };
         let named = NamedOffset { offset, is_commit, group, membership, stored: self.stored[number] };
-        match self.epochs.first_missed(named.owner().as_deref(), "T", 0, from(1)) {
+        match self.epochs.first_missed(named.owner().as_deref(), "T", 0, 1) {
             Some(position) => named.judge(seen, || i64::try_from(position - 1)).unwrap(),
             None => Provenance::Trusted,
         }

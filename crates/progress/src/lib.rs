@@ -22,7 +22,7 @@ pub use answer::{Answer, Answered};
 pub use attempts::{AttemptKey, Attempts, RETURNED_AFTER_MS, Repeat, Repeated, Sent};
 pub use consumption::Consumption;
 pub use deliveries::{Claim, Deliveries, Delivery, Known, OPEN_MAX};
-pub use epochs::{Epochs, Horizon, LossChange, Membership, NamedOffset, Provenance, Seen};
+pub use epochs::{Epochs, LossChange, Membership, NamedOffset, Provenance, Seen};
 pub use fifo::FifoQueue;
 pub use holder::Holder;
 pub use lag::{Lag, QueuePosition};

@@ -82,15 +82,13 @@ struct Asked {
 /// The readers since one loss.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    lost_at: u64,
+    restored_at: u64,
     of_queues: HashMap<QueueName, Vec<Reader>>,
     count: usize,
     /// By connection, client, topic and queue.
     asked: HashMap<(u64, SocketAddr, Arc<str>, u32), Asked>,
     /// By host, so that it outlasts a connection.
     moved: HashMap<(IpAddr, QueueName), Moved>,
-    /// Where each queue ended at the loss.
-    ends: HashMap<(Arc<str>, u32), i64>,
 }
 
 /// A consumer that has named offsets of the lost log.
@@ -157,15 +155,15 @@ impl OffsetTable {
         membership: impl FnOnce() -> Membership,
         offset: i64,
     ) -> Result<Provenance, StoreError> {
-        let Some(lost_at) = self.lost_at(store) else { return Ok(Provenance::Trusted) };
+        let Some(restored_at) = self.restored_at(store) else { return Ok(Provenance::Trusted) };
         let (Consumer { group, topic, queue, caller }, membership) = (consumer, membership());
         let keeps_offsets = match membership {
             Membership::Broadcasting(_) => true,
             Membership::Unknown => self.get(group, topic, queue).is_none(),
-            Membership::Clustering { .. } => false,
+            Membership::Clustering => false,
         };
         let provenance = self.judge(store, consumer, || membership, offset, false)?;
-        let mut readers = self.readers(lost_at);
+        let mut readers = self.readers(restored_at);
         if let (Provenance::Lost(to), true) = (&provenance, keeps_offsets) {
             readers.asked_by(caller, (topic, queue)).moved_to.insert(group.to_owned(), *to);
         } else if let Some(asked) =
@@ -198,24 +196,19 @@ impl OffsetTable {
         let Consumer { group, topic, queue, .. } = consumer;
         // Tools ask for their offsets each time, and the probe gets each from a send, so they have none of a lost log.
         let is_tool = [TOOLS_GROUP, DEAD_LETTERS_GROUP, PROBE_GROUP].contains(&group);
-        let Some(lost_at) = self.lost_at(store).filter(|_| !is_tool) else {
+        let Some(restored_at) = self.restored_at(store).filter(|_| !is_tool) else {
             return Ok(Provenance::Trusted);
         };
         let stored = self.get(group, topic, queue);
         let named = NamedOffset { offset, is_commit, group, membership: membership(), stored };
-        if self.restored_at(store).is_none()
-            && let Some(provenance) = self.exempt_after_day(store, consumer, &named, lost_at)?
-        {
-            return Ok(provenance);
-        }
-        let missed = self.losses.first_missed(named.owner().as_deref(), topic, queue, store);
+        let missed = self.losses.first_missed(named.owner().as_deref(), topic, queue, store.commit_log_min());
         let Some(position) = missed else { return Ok(Provenance::Trusted) };
         let seen = {
-            let readers = self.readers(lost_at);
+            let readers = self.readers(restored_at);
             let seen = readers.seen(consumer, &named);
             if is_commit && readers.is_old_commit(consumer, offset, seen) { Seen::Nothing } else { seen }
         };
-        let is_foreign = self.losses.has_foreign_offsets(store);
+        let is_foreign = self.losses.has_foreign_offsets(store.commit_log_min());
         // A group that has neither committed nor asked for an offset in this log has read none of it.
         let is_stranger =
             matches!(seen, Seen::Nothing) && !matches!(named.membership, Membership::Broadcasting(_));
@@ -225,56 +218,9 @@ impl OffsetTable {
             _ => end_at_loss(store, topic, queue, position).map(signed),
         })?;
         if let Provenance::Lost(_) = provenance {
-            self.readers(lost_at).note_lost(consumer, offset);
+            self.readers(restored_at).note_lost(consumer, offset);
         }
         Ok(provenance)
-    }
-
-    /// The provenance of an offset that is no longer judged after the day of an epoch. Any other consumer may have been stuck or
-    /// suspended all that time.
-    fn exempt_after_day(
-        &self,
-        store: &MessageStore,
-        consumer: Consumer<'_>,
-        named: &NamedOffset<'_>,
-        lost_at: u64,
-    ) -> Result<Option<Provenance>, StoreError> {
-        let Consumer { group, topic, queue, .. } = consumer;
-        if named.is_commit && named.offset > signed(store.max_offset(topic, queue)) {
-            return Ok(None);
-        }
-        let stored = self.newest(group, topic, queue);
-        let has_passed_loss = match stored {
-            Some(stored) => stored > self.known_end_at_loss(store, (topic, queue), lost_at)?,
-            None => false,
-        };
-        if has_passed_loss || matches!(named.membership, Membership::Broadcasting(_)) {
-            return Ok(Some(Provenance::Trusted));
-        }
-        let is_new_group = stored.is_none() && self.first_pulls.is_expected(consumer);
-        let may_be_job = named.membership != Membership::Clustering { is_push: true } && stored <= Some(0);
-        // The connection is recorded, so that its commits count.
-        Ok((!named.is_commit && (is_new_group || may_be_job)).then_some(Provenance::Unrecorded(None)))
-    }
-
-    /// The end that a queue had at the last loss. It is searched once, because each pull needs it.
-    fn known_end_at_loss(
-        &self,
-        store: &MessageStore,
-        (topic, queue): (&str, u32),
-        lost_at: u64,
-    ) -> Result<i64, StoreError> {
-        let name = (Arc::from(topic), queue);
-        if let Some(end) = self.readers(lost_at).ends.get(&name) {
-            return Ok(*end);
-        }
-        let end = signed(end_at_loss(store, topic, queue, lost_at)?);
-        let ends = &mut self.readers(lost_at).ends;
-        if ends.len() >= READERS_MAX {
-            ends.clear();
-        }
-        ends.insert(name, end);
-        Ok(end)
     }
 
     /// Records and returns the response to a client that asks for the end of a queue, or for a time, where the queue has `offset`.
@@ -289,8 +235,8 @@ impl OffsetTable {
         offset: i64,
     ) -> i64 {
         // No epoch begins before offset 0, and a request may name any topic.
-        let Some(lost_at) = self.lost_at(store).filter(|_| offset > 0) else { return offset };
-        let mut readers = self.readers(lost_at);
+        let Some(restored_at) = self.restored_at(store).filter(|_| offset > 0) else { return offset };
+        let mut readers = self.readers(restored_at);
         let asked = readers.asked_by(caller, (topic, queue));
         let offset = asked.moved_to.values().copied().fold(offset, i64::min);
         asked.offset = Some(offset);
@@ -300,8 +246,8 @@ impl OffsetTable {
     /// Records that a client has asked for its group's offset, or commits no more than it pulls from. Unless it reads the queue already,
     /// it has no old commit then.
     pub(crate) fn record_begin(&self, store: &MessageStore, consumer: Consumer<'_>) {
-        let Some(lost_at) = self.lost_at(store) else { return };
-        let mut all = self.readers(lost_at);
+        let Some(restored_at) = self.restored_at(store) else { return };
+        let mut all = self.readers(restored_at);
         let mut readers = all.of_queues.get(&consumer.queue_name()).into_iter().flatten();
         if !readers.any(|reader| reader.is(consumer.caller))
             && let Some(moved) = all.moved.get_mut(&consumer.host_and_queue())
@@ -312,10 +258,10 @@ impl OffsetTable {
 
     /// Records that a client has asked for the offset of a group that has none in this queue. It may have been lost with the log.
     pub(crate) fn record_missing(&self, store: &MessageStore, caller: &Caller, (topic, queue): (&str, u32)) {
-        let Some(lost_at) = self.lost_at(store).filter(|_| store.max_offset(topic, queue) > 0) else {
+        let Some(restored_at) = self.restored_at(store).filter(|_| store.max_offset(topic, queue) > 0) else {
             return;
         };
-        self.readers(lost_at).asked_by(caller, (topic, queue)).lacks_group_offset = true;
+        self.readers(restored_at).asked_by(caller, (topic, queue)).lacks_group_offset = true;
     }
 
     /// Records the owner of a pull's [`Provenance::Unrecorded`] offset. Returns the change that has to be in force first, if any.
@@ -331,7 +277,7 @@ impl OffsetTable {
         }
         let mut all = self.readers.lock();
         if all.count >= READERS_MAX {
-            *all = Readers { lost_at: all.lost_at, ..Readers::default() };
+            *all = Readers { restored_at: all.restored_at, ..Readers::default() };
         }
         let (connection, address) = (caller.number(), caller.address());
         let reader = Reader { connection, address, channel: Arc::downgrade(caller.channel()), next: offset };
@@ -355,18 +301,18 @@ impl OffsetTable {
 
     /// Records the offset at which a response tells a consumer to continue.
     pub(crate) fn record_response(&self, store: &MessageStore, consumer: Consumer<'_>, next: i64) {
-        let Some(lost_at) = self.lost_at(store) else { return };
-        let mut all = self.readers(lost_at);
+        let Some(restored_at) = self.restored_at(store) else { return };
+        let mut all = self.readers(restored_at);
         let mut readers = all.of_queues.get_mut(&consumer.queue_name()).into_iter().flatten();
         if let Some(reader) = readers.find(|reader| reader.is(consumer.caller)) {
             reader.next = next;
         }
     }
 
-    fn readers(&self, lost_at: u64) -> MutexGuard<'_, Readers> {
+    fn readers(&self, restored_at: u64) -> MutexGuard<'_, Readers> {
         let mut all = self.readers.lock();
-        if all.lost_at != lost_at {
-            *all = Readers { lost_at, ..Readers::default() };
+        if all.restored_at != restored_at {
+            *all = Readers { restored_at, ..Readers::default() };
         }
         all
     }

@@ -11,8 +11,7 @@ use crate::stage::*;
 
 everywhere!(
     deletes_the_store,
-    works_on_the_new_store_a_day_later,
-    deletes_the_store_beside_a_consumer_that_is_away_for_hours,
+    deletes_the_store_beside_a_consumer_that_is_away_for_a_weekend,
     changes_the_path_of_the_store,
     changes_the_path_of_the_store_and_back,
     changes_the_path_before_the_first_message,
@@ -67,9 +66,9 @@ async fn deletes_the_store(cell: Cell) {
     expect_new_messages(&site).await;
 }
 
-/// A site with new stores, whose one queue has three messages.
+/// A site with new stores, whose one queue has three messages. A pop that starts at the end would get only the last one.
 async fn after_a_loss(cell: Cell) -> Site {
-    let mut site = cell.start().await;
+    let mut site = cell.start_with(&[("initPopOffsetByCheckMsgInMem", "false")]).await;
     delete_stores(&mut site).await;
     site.create_topic(ORDERS, 1).await;
     pass(ROUTES).await;
@@ -77,27 +76,15 @@ async fn after_a_loss(cell: Cell) -> Site {
     site
 }
 
-async fn works_on_the_new_store_a_day_later(cell: Cell) {
+async fn deletes_the_store_beside_a_consumer_that_is_away_for_a_weekend(cell: Cell) {
     let mut site = after_a_loss(cell).await;
-    for _ in 0..2 {
-        site.outage(Outage::RollingRestart).await;
-        site.skip(Duration::from_hours(12));
-        // Replicas follow a jump of their clocks when they have compared them.
-        pass(30).await;
-    }
-    expect_no_epoch(&site).await;
-}
-
-async fn deletes_the_store_beside_a_consumer_that_is_away_for_hours(cell: Cell) {
-    let mut site = after_a_loss(cell).await;
-    site.skip(Duration::from_hours(23));
+    site.skip(Duration::from_hours(60));
     site.outage(Outage::KillAll).await;
     if cell.protocol == Protocol::Pull {
         assert_eq!(site.read_from(2).await, (Vec::new(), 0), "an offset of the lost log is moved back");
-    } else {
-        site.consume(Consumer::ALL).await;
-        site.expect(BILLING, "one two three").await;
     }
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, "one two three").await;
 }
 
 async fn changes_the_path_of_the_store(cell: Cell) {
