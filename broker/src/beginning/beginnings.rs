@@ -1,81 +1,78 @@
-//! The rule: once a consumer group has begun a topic, it gets every later message, in every queue and on every broker name.
+//! Chooses the position of the log at which a consumer group starts on a topic, and agrees on it with the topic's other broker names.
 //!
-//! Always true: a group passes only messages before a mark, and a mark is set only while the group has begun on no name. Without a mark,
-//! a queue in which the group has no offset begins at its first message. A first offset replaces no other one.
+//! Invariant: once a group has started on any name, it is owed every later message, in every queue and on every name. So before a new
+//! group gets its first response, every name of the topic sets a [`Mark`] at the end of its log. When the group then consumes, the names
+//! turn their marks into offsets, or persist them. An initial offset never replaces another offset.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use daemon::Tasks;
 use parking_lot::Mutex;
-use protocol::body::ConsumeFromWhere;
-use protocol::{RemotingCommand, light, topic};
+use protocol::{light, topic};
 use runtime::of_process;
-use store::MessageStore;
+use store::Boundary;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 
-use super::marks::Marks;
-use super::other_names::{Failure, OtherNames};
-use super::steps::{
-    ASKS_TOO, AT_END, AT_LAST, BEGIN, HAS_BEGUN, LOG_END, MARK, MARKED_WITHIN, mark_if_new, step_request,
-};
-use crate::config::Config;
+use super::catch_up;
+use super::marks::{Mark, Marks};
+use super::other_names::OtherNames;
+use super::place::{Place, is_young};
+use super::round::{self, ROUND_TIMEOUT, Responses};
 use crate::consumer_group::{GroupTable, is_system_group};
-use crate::consumer_offset::Consumer;
-use crate::log::LogError;
+use crate::consumer_offset::{Consumer, StartChange};
+use crate::log::{LogError, change, fence};
 use crate::request::{Answer, Caller, signed, success};
-use crate::store_config::read_limits;
+use crate::state::TableId;
 use crate::topic::{Topic, TopicWriter};
 
-/// Where a new group wants to begin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// At the first message.
-    First,
-    /// At the last message before its mark. Source: RocketMQ `PopMessageProcessor.getInitOffset`.
-    Last,
-    /// At its mark.
-    End,
-}
+/// The least time between two writes for groups that have started.
+const PERSIST_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Place {
-    /// What a push consumer's heartbeat says; `None` for a time, which it does not name.
-    pub(crate) fn of(from: ConsumeFromWhere) -> Option<Self> {
-        match from {
-            ConsumeFromWhere::ConsumeFromFirstOffset | ConsumeFromWhere::ConsumeFromMinOffset => {
-                Some(Self::First)
-            }
-            ConsumeFromWhere::ConsumeFromTimestamp => None,
-            _ => Some(Self::End),
-        }
-    }
-}
-
-/// Decides where groups begin the topics of one broker name.
+/// Decides where groups start on the topics of one broker name.
 #[derive(Debug)]
 pub(crate) struct Beginnings {
-    topics: Arc<TopicWriter>,
+    pub(super) topics: Arc<TopicWriter>,
+    pub(super) others: Arc<OtherNames>,
     groups: Arc<GroupTable>,
-    others: Arc<OtherNames>,
     marks: Mutex<Marks>,
+    /// The start positions that the next write persists.
+    unsaved: Mutex<Vec<StartChange>>,
+    /// Notified when a group has started.
+    started: Notify,
     /// Runs what no request waits for.
     tasks: Handle,
 }
 
 impl Beginnings {
-    pub(crate) fn new(
+    pub(crate) fn start(
         topics: Arc<TopicWriter>,
         groups: Arc<GroupTable>,
         others: Arc<OtherNames>,
+        tasks: &Tasks,
     ) -> Arc<Self> {
-        Arc::new(Self { topics, groups, others, marks: Mutex::default(), tasks: Handle::current() })
+        let beginnings = Arc::new(Self {
+            topics,
+            others,
+            groups,
+            marks: Mutex::default(),
+            unsaved: Mutex::default(),
+            started: Notify::new(),
+            tasks: Handle::current(),
+        });
+        tasks.until_stopped("group starts", Arc::clone(&beginnings).persist_starts());
+        tasks.until_stopped("group catch-up", catch_up::run(Arc::clone(&beginnings)));
+        beginnings
     }
 
-    /// Whether the other broker names have to be asked before the group may begin here.
+    /// Whether a consumer of the group has to wait for [`Self::decide`].
     pub(crate) fn is_undecided(&self, group: &str, topic: &str) -> bool {
-        !self.topics.offsets.has_any(group, topic)
-            && !self.marks.lock().is_fresh(group, topic, self.topics.runtime.now())
+        !self.has_started(group, topic)
+            && !self.marks.lock().has_finished_round(group, topic, self.topics.runtime.now())
     }
 
-    /// Whether the rule holds for a group and a topic. Tools keep no position, and clients read retries and light queues from their
+    /// Whether the invariant holds for a group and a topic. Tools keep no position, and clients read retries and light queues from their
     /// first messages.
     pub(crate) fn covers(&self, group: &str, name: &str) -> bool {
         !is_system_group(group)
@@ -84,33 +81,23 @@ impl Beginnings {
             && self.topics.table.get(name).is_some()
     }
 
-    /// Has all broker names of the topic mark the ends of their logs, if the group has begun on none.
-    pub(crate) async fn decide(&self, group: &str, topic: &str) {
-        let now = self.topics.runtime.now();
-        if !self.covers(group, topic) {
-            return self.marks.lock().add(group, topic, self.topics.store.applied(), now);
-        }
-        let round = self.marks.lock().round(group, topic, now);
-        let ask = async || {
-            let _unmarked_in_doubt = tokio::time::timeout(MARKED_WITHIN, self.ask_names(group, topic)).await;
-            if self.is_undecided(group, topic) {
-                tracing::info!(
-                    group,
-                    topic,
-                    "a consumer group has begun on another broker name, or a broker name or name server does not respond; \
-                     it passes no message here on a guess"
-                );
-            }
-        };
-        round.get_or_init(ask).await;
+    /// Whether this name knows nothing of a group that has started on another one.
+    pub(super) fn has_missed(&self, group: &str, topic: &str) -> bool {
+        self.covers(group, topic)
+            && !self.has_started(group, topic)
+            && self.marks.lock().unused(group, topic).is_none()
     }
 
-    /// Where a pull consumer begins a queue in which its group has no offset. With `None` it chooses, and the end that it then asks for
-    /// is that of the mark.
+    /// Sets the group's mark, here and on the other names of the topic.
+    pub(crate) async fn decide(&self, group: &str, topic: &str) {
+        let round = self.marks.lock().round(group, topic, self.topics.runtime.now());
+        round.get_or_init(|| self.run_round(group, topic)).await;
+    }
+
+    /// Where a pull consumer starts in a queue in which its group has no offset. With `None` it chooses, and the end that it then
+    /// requests is that of the group's start position.
     pub(crate) fn offset_for(&self, Consumer { group, topic, queue, caller }: Consumer<'_>) -> Option<i64> {
         let TopicWriter { table, offsets, store, config, runtime, .. } = &*self.topics;
-        // The order matters: a beginning notes the offsets, and then removes its mark.
-        let mark = self.marks.lock().get(group, topic);
         if let Some(noted) = offsets.newest(group, topic, queue) {
             return Some(noted);
         }
@@ -121,47 +108,40 @@ impl Beginnings {
         if !self.covers(group, topic) {
             return None;
         }
-        let Some(position) = mark else { return Some(signed(store.min_offset(topic, queue))) };
+        let Some(position) = self.position(group, topic) else {
+            return Some(signed(store.min_offset(topic, queue)));
+        };
         let end = signed(self.end_at(position, topic, queue));
         self.marks.lock().add_end(caller.address(), (topic, queue), end, runtime.now());
         None
     }
 
-    /// The response to a client that asks for the end of a queue, or for a time, where the queue has `offset`.
+    /// The response to a client that requests the end of a queue, or a time, where the queue has `offset`.
     pub(crate) fn limit_asked(&self, caller: &Caller, queue: (&str, u32), offset: i64) -> i64 {
         let end = self.marks.lock().take_end(caller.address(), queue, self.topics.runtime.now());
         end.map_or(offset, |end| end.min(offset))
     }
 
-    /// The offset at which a group would begin a queue with [`Place::End`], while it has a mark.
+    /// The initial offset of a queue for [`Place::End`], if the group has a start position.
     pub(crate) fn marked_end(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
-        let mark = self.marks.lock().get(group, topic)?;
-        Some(self.first_offset(Place::End, Some(mark), topic, queue))
+        let position = self.position(group, topic)?;
+        Some(self.first_offset(Place::End, Some(position), topic, queue))
     }
 
-    /// Gives the group an offset in each queue in which it has none, here and on the other names that have a mark.
+    /// Starts the group here, and on the other names of the topic.
     pub(crate) fn begin(&self, group: &str, topic: &Topic, place: Place) {
-        let has_mark = self.marks.lock().get(group, topic.name()).is_some();
         self.begin_here(group, topic, place);
-        let step = match place {
-            Place::First => return,
-            Place::Last => AT_LAST,
-            Place::End => AT_END,
-        };
-        if has_mark && self.covers(group, topic.name()) {
-            let (others, request) = (Arc::clone(&self.others), step_request(group, topic.name(), step));
-            let topic = topic.name().to_owned();
+        let marked = self.marks.lock().end_round(group, topic.name());
+        if !marked.is_empty() {
+            let (others, group, topic) =
+                (Arc::clone(&self.others), group.to_owned(), topic.name().to_owned());
             self.tasks.spawn(of_process(async move {
-                for address in others.route(&topic).await?.addresses.into_values() {
-                    // A name that misses this asks when a consumer arrives.
-                    drop(others.call(&address, request.clone()).await);
-                }
-                Some(())
+                round::announce(&others, &marked, &group, &topic, place).await;
             }));
         }
     }
 
-    /// Begins a topic at the end for a consumer that may be assigned none of its queues, unless its group has begun.
+    /// Starts a group at the end for a consumer that may be assigned none of the topic's queues, unless the group has started.
     pub(crate) fn begin_unassigned(self: &Arc<Self>, group: &str, topic: String) {
         if self.topics.offsets.has_any(group, &topic) || !self.covers(group, &topic) {
             return;
@@ -177,88 +157,150 @@ impl Beginnings {
         }));
     }
 
-    /// Whether a new group that wants to begin at this place gets all messages of a queue.
+    /// Whether a new group that starts at this place gets all messages of a queue.
     pub(crate) fn begins_at_first(&self, place: Place, topic: &str, queue: u32) -> bool {
         let config = self.topics.config.get();
         match place {
             Place::First => true,
             Place::Last if !config.broker.pop_young_from_start => false,
-            Place::Last | Place::End => is_young(&self.topics.store, &config, topic, queue),
+            Place::Last | Place::End | Place::Chosen => is_young(&self.topics.store, &config, topic, queue),
         }
     }
 
-    /// Responds to a notification with [`BEGIN`]. A slave cannot: its copy of the offsets may be old.
-    pub(crate) fn respond(&self, request: &RemotingCommand, group: &str, topic: &str) -> Answer {
-        let TopicWriter { table, offsets, store, log, runtime, .. } = &*self.topics;
+    /// Responds to a request of another broker name. A slave cannot: its copy of the offsets may be stale.
+    pub(crate) fn respond(&self, step: &str, group: &str, topic: &str) -> Answer {
+        let TopicWriter { table, store, log, runtime, .. } = &*self.topics;
         if !log.has_lease() {
             return Err(LogError::NotLeader { leader: None }.into());
         }
-        let (fields, end) = (&request.ext_fields, store.applied());
-        let has_begun = offsets.has_any(group, topic);
-        match (fields.get(BEGIN), table.get(topic)) {
-            (Some(MARK), Some(_)) if !has_begun => {
-                let asked: Option<u64> = fields.get(LOG_END).and_then(|position| position.parse().ok());
-                self.marks.lock().add(group, topic, asked.map_or(end, |asked| asked.min(end)), runtime.now());
+        let Some(known) = table.get(topic).filter(|_| self.covers(group, topic)) else {
+            return Ok(success());
+        };
+        let has_started = self.has_started(group, topic);
+        let mark = self.marks.lock().get(group, topic);
+        match Place::named(step) {
+            // Another name has announced the group first, or a restart has lost the mark.
+            Some(_) if mark.is_none_or(|mark| mark.is_used) => {}
+            Some(place) => {
+                // The log drops the offsets of a group that does not exist here.
+                let place = if self.groups.get(group).is_some() { place } else { Place::Chosen };
+                self.begin_here(group, &known, place);
+                self.marks.lock().end_round(group, topic);
             }
-            (Some(AT_END), Some(known)) => self.follow(group, &known, Place::End),
-            (Some(AT_LAST), Some(known)) => self.follow(group, &known, Place::Last),
-            _ => {}
+            None if has_started => {}
+            None => self.marks.lock().set(group, topic, self.end_of_log(), runtime.now()),
         }
-        let response = success().with_ext(HAS_BEGUN, &has_begun.to_string());
-        Ok(response.with_ext(LOG_END, &end.to_string()).with_ext(ASKS_TOO, "true"))
+        Ok(round::response(has_started, mark.map(|mark| store.unix_ms().saturating_sub(mark.unix_ms))))
     }
 
-    async fn ask_names(&self, group: &str, topic: &str) {
-        let Some(route) = self.others.route(topic).await.filter(|route| !route.lacks_name) else { return };
-        let names = Vec::from_iter(route.addresses.into_values().map(Some).chain([None]));
-        let call =
-            |address: &Option<String>, request| self.ask_name(address.clone(), request, (group, topic));
-        mark_if_new(&names, (group, topic), call).await;
+    /// Makes these changes durable, and the initial offsets that groups have got so far.
+    pub(crate) async fn persist(&self, starts: Vec<StartChange>) -> Result<(), LogError> {
+        let log = Arc::clone(&self.topics.log);
+        for some in StartChange::pack(starts) {
+            change(&*log, &[some]).await?;
+        }
+        fence(&*log).await?;
+        self.topics.runtime.blocking(move || log.write_tables(&[TableId::ConsumerOffsets])).await
     }
 
-    /// Asks the name at an address, or else this one. A name that would begin a remoting group without asking has no say: a new group
-    /// may have begun there a moment ago, and would get all old messages here.
-    async fn ask_name(
-        &self,
-        address: Option<String>,
-        request: RemotingCommand,
-        (group, topic): (&str, &str),
-    ) -> Option<RemotingCommand> {
-        let Some(address) = address else { return self.respond(&request, group, topic).ok() };
-        match self.others.call(&address, request).await {
-            Ok(response) if response.ext_fields.contains(ASKS_TOO) => Some(response),
-            Ok(_) | Err(Failure::Refused(_)) => Some(success()),
-            Err(Failure::Unavailable) => None,
+    /// Persists each start at once. After a crash, a catch-up would give the group a later position.
+    async fn persist_starts(self: Arc<Self>) {
+        loop {
+            self.started.notified().await;
+            let starts = std::mem::take(&mut *self.unsaved.lock());
+            if let Err(error) = self.persist(starts).await {
+                tracing::debug!(%error, "failed to persist the start positions of new consumer groups");
+            }
+            tokio::time::sleep(PERSIST_INTERVAL).await;
         }
     }
 
-    /// Turns a mark into offsets, which outlast a restart and keep the group's messages from retention.
-    fn follow(&self, group: &str, topic: &Topic, place: Place) {
-        let has_mark = self.marks.lock().get(group, topic.name()).is_some();
-        if has_mark && self.groups.get(group).is_some() {
-            self.begin_here(group, topic, place);
-        }
+    fn has_started(&self, group: &str, topic: &str) -> bool {
+        let offsets = &self.topics.offsets;
+        offsets.has_any(group, topic) || offsets.start_position(group, topic).is_some()
     }
 
+    /// The position of the log from which the group is owed messages, if that is known.
+    fn position(&self, group: &str, topic: &str) -> Option<u64> {
+        let persisted = self.topics.offsets.start_position(group, topic);
+        persisted.or_else(|| Some(self.marks.lock().get(group, topic)?.position))
+    }
+
+    fn end_of_log(&self) -> Mark {
+        let store = &self.topics.store;
+        Mark { unix_ms: store.unix_ms(), position: store.applied(), is_used: false }
+    }
+
+    /// Returns the addresses of the other names that have set their marks.
+    async fn run_round(&self, group: &str, topic: &str) -> Vec<String> {
+        // Read both before the requests: a group that has not started when a name responds had not started at this position.
+        let (end, outage_end) = (self.end_of_log(), self.topics.offsets.outage_end());
+        let responses = if self.covers(group, topic) {
+            round::mark(&self.others, group, topic).await
+        } else {
+            Responses::default()
+        };
+        let mark = if responses.has_started {
+            let earlier = self.marks.lock().unused(group, topic);
+            match (earlier, responses.age_ms.map(|age_ms| end.unix_ms.saturating_sub(age_ms))) {
+                (Some(earlier), started_ms) if started_ms.is_none_or(|ms| is_timely(earlier, ms)) => {
+                    return responses.marked;
+                }
+                (_, Some(unix_ms)) => {
+                    Mark { position: self.position_at(topic, unix_ms).await, unix_ms, ..end }
+                }
+                (_, None) => Mark { position: outage_end.unwrap_or(0), unix_ms: 0, ..end },
+            }
+        } else if responses.is_incomplete {
+            // Unless this name was down, the others have told it of every group that has started.
+            Mark { position: outage_end.unwrap_or(end.position), ..end }
+        } else {
+            end
+        };
+        if !self.has_started(group, topic) {
+            if mark.position < end.position {
+                tracing::warn!(
+                    group,
+                    topic,
+                    position = mark.position,
+                    "a consumer group may have started on another broker name while this one was down or unreachable; it gets the \
+                     messages from this position of the log on"
+                );
+            }
+            self.marks.lock().set(group, topic, mark, self.topics.runtime.now());
+        }
+        responses.marked
+    }
+
+    /// Gives the group an offset in each queue in which it has none, unless its consumers choose.
     fn begin_here(&self, group: &str, topic: &Topic, place: Place) {
         let (offsets, name) = (&self.topics.offsets, topic.name());
-        let mark = self.marks.lock().get(group, name);
-        for queue in (0..topic.read_queues()).filter(|queue| offsets.newest(group, name, *queue).is_none()) {
-            offsets.note_first(group, name, queue, self.first_offset(place, mark, name, queue));
+        if place != Place::Chosen {
+            let position = self.position(group, name);
+            for queue in
+                (0..topic.read_queues()).filter(|queue| offsets.newest(group, name, *queue).is_none())
+            {
+                offsets.note_first(group, name, queue, self.first_offset(place, position, name, queue));
+            }
         }
-        self.marks.lock().remove(group, name);
+        let Some(Mark { position, .. }) = self.marks.lock().take(group, name) else { return };
+        if place == Place::Chosen && self.covers(group, name) {
+            let (group, topic) = (group.to_owned(), name.to_owned());
+            self.unsaved.lock().push(StartChange::Started { group, topic, position });
+        }
+        self.started.notify_one();
     }
 
-    fn first_offset(&self, place: Place, mark: Option<u64>, topic: &str, queue: u32) -> i64 {
+    fn first_offset(&self, place: Place, position: Option<u64>, topic: &str, queue: u32) -> i64 {
         let TopicWriter { offsets, store, .. } = &*self.topics;
         let min = store.min_offset(topic, queue);
-        let Some(position) = mark.filter(|_| !self.begins_at_first(place, topic, queue)) else {
+        let Some(position) = position.filter(|_| !self.begins_at_first(place, topic, queue)) else {
             return signed(min);
         };
-        let passed = self.end_at(position, topic, queue).saturating_sub(u64::from(place == Place::Last));
-        // The group may have begun before a restore, and have lost its offsets with it.
-        let first_new = offsets.first_since_restore(store, topic, queue).unwrap_or(passed);
-        signed(passed.min(first_new).max(min))
+        let skipped = self.end_at(position, topic, queue).saturating_sub(u64::from(place == Place::Last));
+        // The group may have started before a restore, and have lost its offsets with it.
+        let first_new = offsets.first_since_restore(store, topic, queue).unwrap_or(skipped);
+        signed(skipped.min(first_new).max(min))
     }
 
     /// The end that a queue had at a position of the log; its first offset if that is not known.
@@ -268,24 +310,25 @@ impl Beginnings {
             store.queue_end_at(topic, queue, position).ok().filter(|_| position >= store.commit_log_min());
         end.unwrap_or_else(|| store.min_offset(topic, queue))
     }
+
+    /// The position of the topic's first message since this time, or the end of the log. It is 0 if a queue cannot be read.
+    async fn position_at(&self, topic: &str, unix_ms: i64) -> u64 {
+        let queues = self.topics.table.get(topic).map_or(0, |topic| topic.read_queues());
+        let (store, topic) = (Arc::clone(&self.topics.store), topic.to_owned());
+        let end = store.applied();
+        let in_queue = move |queue| {
+            let offset = store.offset_by_time(&topic, queue, unix_ms, Boundary::Lower).ok()?;
+            if offset >= store.max_offset(&topic, queue) {
+                return Some(end);
+            }
+            Some(store.find_queue(&topic, queue)?.unit(offset).ok()??.physical_offset)
+        };
+        let search = move || (0..queues).map(|queue| in_queue(queue).unwrap_or(0)).fold(end, u64::min);
+        self.topics.runtime.blocking(search).await
+    }
 }
 
-/// Whether a queue holds all messages that it ever had, and the first one is recent.
-pub(crate) fn is_young(store: &MessageStore, config: &Config, topic: &str, queue: u32) -> bool {
-    let readable = store.min_offset(topic, queue);
-    let Some(queue) = store.find_queue(topic, queue) else { return true };
-    // Messages in flight during the deletion of a topic make the next queue of that name begin above 0.
-    let min = queue.min_offset();
-    let has_expired =
-        |before| queue.unit(before).is_ok_and(|unit| unit.is_some_and(|unit| unit.is_message()));
-    if readable < min || min.checked_sub(1).is_some_and(has_expired) {
-        return false;
-    }
-    // Messages this near to the end of the log are assumed to be in memory.
-    let memory_span = read_limits(config).memory_span;
-    match queue.unit(min) {
-        Ok(Some(unit)) => unit.physical_offset.saturating_add(memory_span) > store.commit_log_max(),
-        Ok(None) => queue.max_offset() == 0,
-        Err(_) => false,
-    }
+/// Whether a mark precedes the first response to a group whose round started at this time. A delayed request sets a later mark.
+fn is_timely(mark: Mark, round_ms: i64) -> bool {
+    mark.unix_ms.saturating_sub(round_ms) < ROUND_TIMEOUT.as_millis() as i64
 }

@@ -1,7 +1,6 @@
-//! What a leader remembers of consumer groups that are about to begin a topic. Time is an argument.
+//! What a leader keeps in memory about consumer groups that are about to start on a topic, or have just started.
 //!
-//! Always true: it keeps only hashes of names, and forgets all entries of a kind when there are too many. A group without a mark gets
-//! old messages, and skips none.
+//! It stores only hashes of names, and a limited number of entries.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -14,44 +13,60 @@ use crate::consumer_offset::hash_of;
 
 /// The most entries of each kind.
 const ENTRIES_MAX: usize = 100_000;
-/// For so long, the outcome of a question to the other broker names serves all consumers of a group.
-const FRESH_FOR: Duration = Duration::from_secs(10);
+/// For this long, one round of requests to the other broker names serves all consumers of a group.
+const FRESH_TTL: Duration = Duration::from_secs(10);
 
-/// A question to the other broker names. All consumers of a group wait for the same one.
-pub(super) type Round = Arc<OnceCell<()>>;
+/// The requests to the other broker names about one group. All its consumers wait for the same ones. The result has the addresses of the
+/// names that have set their marks.
+pub(super) type Round = Arc<OnceCell<Vec<String>>>;
 
-/// The marks, and the questions that lead to them.
+/// The position of the log from which a group gets messages, if it starts.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Mark {
+    pub(super) position: u64,
+    /// When the log ended there.
+    pub(super) unix_ms: i64,
+    /// Whether the group has started at this mark.
+    pub(super) is_used: bool,
+}
+
+/// The marks, and the rounds that set them.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    /// By group and topic: where the log ended while the group had begun nowhere.
-    positions: Entries<u64>,
-    /// By group and topic: the question that is in flight, or has led to no mark.
+    /// By group and topic.
+    marks: Entries<Mark>,
+    /// By group and topic.
     rounds: Entries<Round>,
-    /// By client, topic and queue: the end that the queue had at the mark of the client's group.
+    /// By client, topic and queue: the end that the queue had at the start position of the client's group.
     ends: Entries<i64>,
 }
 
 impl Marks {
-    /// Replaces an earlier mark, which may be that of a client that has never begun.
-    pub(super) fn add(&mut self, group: &str, topic: &str, position: u64, now: Instant) {
+    pub(super) fn get(&self, group: &str, topic: &str) -> Option<Mark> {
+        self.marks.0.get(&hash_of((group, topic))).map(|(mark, _)| *mark)
+    }
+
+    pub(super) fn unused(&self, group: &str, topic: &str) -> Option<Mark> {
+        self.get(group, topic).filter(|mark| !mark.is_used)
+    }
+
+    /// Sets a mark, unless there is a recent one before it. An old mark may be that of a client that never consumed.
+    pub(super) fn set(&mut self, group: &str, topic: &str, mark: Mark, now: Instant) {
         let key = hash_of((group, topic));
-        self.positions.insert(key, position, now);
-        self.rounds.0.remove(&key);
+        let recent = self.marks.fresh(key, now).filter(|recent| !recent.is_used);
+        if recent.is_none_or(|recent| recent.position > mark.position) {
+            self.marks.insert(key, mark, now);
+        }
     }
 
-    pub(super) fn get(&self, group: &str, topic: &str) -> Option<u64> {
-        self.positions.0.get(&hash_of((group, topic))).map(|(position, _)| *position)
+    /// Records that the group starts at its mark, and returns that mark once.
+    pub(super) fn take(&mut self, group: &str, topic: &str) -> Option<Mark> {
+        let (mark, _) = self.marks.0.get_mut(&hash_of((group, topic))).filter(|(mark, _)| !mark.is_used)?;
+        mark.is_used = true;
+        Some(*mark)
     }
 
-    pub(super) fn is_fresh(&self, group: &str, topic: &str, now: Instant) -> bool {
-        self.positions.fresh(hash_of((group, topic)), now).is_some()
-    }
-
-    pub(super) fn remove(&mut self, group: &str, topic: &str) {
-        self.positions.0.remove(&hash_of((group, topic)));
-    }
-
-    /// The recent question about this group, or a new one.
+    /// The recent round for this group, or a new one.
     pub(super) fn round(&mut self, group: &str, topic: &str, now: Instant) -> Round {
         let key = hash_of((group, topic));
         self.rounds.fresh(key, now).cloned().unwrap_or_else(|| {
@@ -61,15 +76,25 @@ impl Marks {
         })
     }
 
-    /// Remembers what a client gets if it next asks for the end of a queue.
+    /// Removes the round of a group that has started, and returns its result.
+    pub(super) fn end_round(&mut self, group: &str, topic: &str) -> Vec<String> {
+        let round = self.rounds.0.remove(&hash_of((group, topic)));
+        round.and_then(|(round, _)| round.get().cloned()).unwrap_or_default()
+    }
+
+    pub(super) fn has_finished_round(&self, group: &str, topic: &str, now: Instant) -> bool {
+        self.rounds.fresh(hash_of((group, topic)), now).is_some_and(|round| round.initialized())
+    }
+
+    /// Remembers what a client gets if it next requests the end of a queue.
     pub(super) fn add_end(&mut self, client: SocketAddr, queue: (&str, u32), end: i64, now: Instant) {
         self.ends.insert(hash_of((client, queue)), end, now);
     }
 
-    /// Returns that end once.
+    /// Returns the end of [`Self::add_end`] once.
     pub(super) fn take_end(&mut self, client: SocketAddr, queue: (&str, u32), now: Instant) -> Option<i64> {
         let (end, at) = self.ends.0.remove(&hash_of((client, queue)))?;
-        (now < at + FRESH_FOR).then_some(end)
+        (now < at + FRESH_TTL).then_some(end)
     }
 }
 
@@ -80,12 +105,17 @@ struct Entries<T>(HashMap<u64, (T, Instant)>);
 impl<T> Entries<T> {
     fn insert(&mut self, key: u64, value: T, now: Instant) {
         if self.0.len() >= ENTRIES_MAX {
-            self.0.clear();
+            // Evict the older half: the newest entries belong to requests in flight.
+            let mut times = Vec::from_iter(self.0.iter().map(|(key, (_, at))| (*at, *key)));
+            let (older, ..) = times.select_nth_unstable(ENTRIES_MAX / 2);
+            for (_, key) in older {
+                self.0.remove(key);
+            }
         }
         self.0.insert(key, (value, now));
     }
 
     fn fresh(&self, key: u64, now: Instant) -> Option<&T> {
-        self.0.get(&key).filter(|(_, at)| now < *at + FRESH_FOR).map(|(value, _)| value)
+        self.0.get(&key).filter(|(_, at)| now < *at + FRESH_TTL).map(|(value, _)| value)
     }
 }

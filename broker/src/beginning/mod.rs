@@ -1,13 +1,17 @@
-//! Where a consumer group begins a topic, for every protocol (docs/adr/0100-first-offsets.md). `message/first_pull.rs`,
-//! `pop/first_pop.rs` and `client/heartbeat.rs` say only what counts as beginning.
+//! Decides the initial offsets of consumer groups, for every protocol (docs/adr/0100-first-offsets.md).
+//!
+//! `message/first_pull.rs`, `pop/first_pop.rs` and `client/heartbeat.rs` only say which request starts a group.
 
 mod beginnings;
+mod catch_up;
 mod marks;
 mod other_names;
+mod place;
+mod round;
 mod start_offsets;
-mod steps;
 
-pub(crate) use beginnings::{Beginnings, Place, is_young};
-pub(crate) use other_names::{OtherNames, lost_in};
+pub(crate) use beginnings::Beginnings;
+pub(crate) use other_names::OtherNames;
+pub(crate) use place::{Place, is_young};
+pub(crate) use round::BEGIN;
 pub(crate) use start_offsets::StartOffsets;
-pub(crate) use steps::{ASK, BEGIN, HAS_BEGUN, MARKED, MARKED_WITHIN, mark_if_new};

@@ -1,26 +1,28 @@
-//! The way to the other broker names of a topic, which may run RocketMQ or an earlier release.
+//! Finds and calls the other broker names, which may run RocketMQ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use diagnostics::LOST_BROKERS;
+use diagnostics::{LOST_BROKERS, LostBroker};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use net::Network;
-use protocol::body::{Body, TopicRouteData};
+use parking_lot::Mutex;
+use protocol::body::{Body, ClusterInfo, TopicRouteData};
 use protocol::header::route_request;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::{NoRequests, RemotingClient};
-use serde::de::IgnoredAny;
 
 use crate::topic::TopicWriter;
 
 /// How long a name server or a broker may take. A table of offsets can be large.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 /// A name server that responds so much later than another one counts as down.
-const LATER_MAX: Duration = Duration::from_secs(1);
+const LATER_MAX: Duration = Duration::from_millis(500);
+/// How long a consumer waits for the name servers.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a broker name has not done what it was asked.
 #[derive(Debug)]
@@ -36,8 +38,17 @@ pub(super) enum Failure {
 pub(super) struct Route {
     /// Each with the address of its master, or else of a slave.
     pub(super) addresses: BTreeMap<String, String>,
-    /// Whether a further name is down.
+    /// Whether a further name is down, or may be.
     pub(super) lacks_name: bool,
+}
+
+/// The other broker names of this broker's cluster.
+#[derive(Debug, Default)]
+pub(super) struct ClusterNames {
+    /// The names that have a master, each with its address.
+    pub(super) running: BTreeMap<String, String>,
+    /// The names that a name server knows, but lists without a master.
+    pub(super) absent: BTreeSet<String>,
 }
 
 /// Finds and calls other broker names.
@@ -47,6 +58,8 @@ pub(crate) struct OtherNames {
     broker: Arc<str>,
     name_servers: RemotingClient,
     brokers: RemotingClient,
+    /// The addresses that name servers have given, by broker name.
+    last_known: Mutex<BTreeMap<String, String>>,
 }
 
 impl OtherNames {
@@ -54,7 +67,7 @@ impl OtherNames {
         let config = topics.config.get();
         let client = |network| RemotingClient::new(config.client_config(), network, Arc::new(NoRequests));
         let (name_servers, brokers) = (client(network.clone()), client(network.among_members()));
-        Arc::new(Self { topics, broker, name_servers, brokers })
+        Arc::new(Self { topics, broker, name_servers, brokers, last_known: Mutex::default() })
     }
 
     /// Returns any response that is not about a passing state of the other broker.
@@ -78,10 +91,55 @@ impl OtherNames {
         }
     }
 
+    /// Sends a request that must succeed, and decodes the body of its response.
+    pub(super) async fn body_of<B: Body + Send + 'static>(
+        &self,
+        address: &str,
+        request: RemotingCommand,
+    ) -> Result<B, Failure> {
+        let response = self.call(address, request).await?;
+        if ResponseCode::Success != response.code {
+            return Err(Failure::Unavailable);
+        }
+        let decode = move || B::decode(&response.body).map_err(|error| Failure::Refused(error.to_string()));
+        self.topics.runtime.blocking(decode).await
+    }
+
     /// The other names that a name server knows to be down, whatever their topics are.
     pub(super) async fn lost(&self) -> Option<BTreeSet<String>> {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
-        Some(self.lost_among(&self.ask_name_servers(request).await?))
+        Some(self.lost_among(&self.ask_name_servers(request).await?).into_keys().collect())
+    }
+
+    /// Returns `None` if no name server responds.
+    pub(super) async fn of_cluster(&self) -> Option<ClusterNames> {
+        let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
+        let responses = self.ask_name_servers(request).await?;
+        let cluster = self.topics.config.get().broker.cluster_name.clone();
+        let mut names = ClusterNames::default();
+        for info in responses.iter().filter_map(|response| ClusterInfo::decode(&response.body).ok()) {
+            for (name, mut data) in info.broker_addr_table {
+                if data.cluster != cluster || *name == *self.broker {
+                    continue;
+                }
+                if let Some(master) = data.broker_addrs.remove(&0) {
+                    names.running.insert(name, master);
+                } else {
+                    names.absent.insert(name);
+                }
+            }
+        }
+        let mut lost = self.lost_among(&responses);
+        lost.retain(|_, lost| lost.cluster.is_empty() || lost.cluster == cluster);
+        names.absent.extend(lost.into_keys());
+        self.last_known.lock().clone_from(&names.running);
+        Some(names)
+    }
+
+    /// The route of a topic. While no name server responds, it has all names that this broker has heard of.
+    pub(super) async fn route_or_last_known(&self, topic: &str) -> Route {
+        let route = tokio::time::timeout(ROUTE_TIMEOUT, self.route(topic)).await.ok().flatten();
+        route.unwrap_or_else(|| Route { addresses: self.last_known.lock().clone(), lacks_name: true })
     }
 
     pub(super) async fn route(&self, topic: &str) -> Option<Route> {
@@ -92,12 +150,16 @@ impl OtherNames {
         let addresses: BTreeMap<String, String> = others
             .filter_map(|data| Some((data.broker_name, data.broker_addrs.into_values().next()?)))
             .collect();
-        let lacks_name = self.lost_among(&responses).iter().any(|name| !addresses.contains_key(name));
+        let lacks_name = self.lost_among(&responses).keys().any(|name| !addresses.contains_key(name));
+        self.last_known.lock().extend(addresses.clone());
         Some(Route { addresses, lacks_name })
     }
 
-    fn lost_among(&self, responses: &[RemotingCommand]) -> BTreeSet<String> {
-        responses.iter().flat_map(lost_in).filter(|name| **name != *self.broker).collect()
+    /// The other names that these responses list as down. RocketMQ's name servers list none.
+    fn lost_among(&self, responses: &[RemotingCommand]) -> BTreeMap<String, LostBroker> {
+        let lists = responses.iter().filter_map(|response| response.ext_fields.get(LOST_BROKERS));
+        let lists = lists.filter_map(|list| serde_json::from_str::<BTreeMap<String, LostBroker>>(list).ok());
+        lists.flatten().filter(|(name, _)| **name != *self.broker).collect()
     }
 
     /// The responses of the name servers that are not down; `None` if all are.
@@ -117,11 +179,4 @@ impl OtherNames {
         all.insert(0, first);
         Some(all)
     }
-}
-
-/// The broker names that are down, in the response of a name server that was asked for them. RocketMQ's name servers know none.
-pub(crate) fn lost_in(response: &RemotingCommand) -> Vec<String> {
-    let list = response.ext_fields.get(LOST_BROKERS);
-    let lost = list.and_then(|list| serde_json::from_str::<BTreeMap<String, IgnoredAny>>(list).ok());
-    lost.unwrap_or_default().into_keys().collect()
 }

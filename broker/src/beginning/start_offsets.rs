@@ -11,15 +11,13 @@ use std::time::Duration;
 use daemon::Tasks;
 use diagnostics::GroupsByTopic;
 use parking_lot::Mutex;
-use protocol::body::{
-    Body, ConsumerOffsetSerializeWrapper, GroupList, SubscriptionGroupWrapper, TopicConfig,
-};
+use protocol::body::{ConsumerOffsetSerializeWrapper, GroupList, SubscriptionGroupWrapper, TopicConfig};
 use protocol::header::QueryTopicConsumeByWhoRequestHeader;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
+use protocol::{RemotingCommand, RequestCode, topic};
 use tokio::sync::Notify;
 
-use super::beginnings::is_young;
 use super::other_names::{Failure, OtherNames};
+use super::place::is_young;
 use crate::consumer_group::{GroupWriter, is_system_group};
 use crate::error::BrokerError;
 use crate::topic::TopicWriter;
@@ -155,8 +153,9 @@ impl StartOffsets {
             return Ok(());
         }
         let offsets: ConsumerOffsetSerializeWrapper =
-            self.body_of(address, RemotingCommand::request(RequestCode::GetAllConsumerOffset)).await?;
+            self.others.body_of(address, RemotingCommand::request(RequestCode::GetAllConsumerOffset)).await?;
         let known: SubscriptionGroupWrapper = self
+            .others
             .body_of(address, RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig))
             .await?;
         let mut groups = GroupsByTopic::new();
@@ -207,23 +206,10 @@ impl StartOffsets {
         for name in names {
             let header = QueryTopicConsumeByWhoRequestHeader { topic: name.as_str().into() };
             let request = RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header);
-            if !self.body_of::<GroupList>(address, request).await?.group_list.is_empty() {
+            if !self.others.body_of::<GroupList>(address, request).await?.group_list.is_empty() {
                 return Ok(true);
             }
         }
         Ok(false)
-    }
-
-    async fn body_of<B: Body + Send + 'static>(
-        &self,
-        address: &str,
-        request: RemotingCommand,
-    ) -> Result<B, Failure> {
-        let response = self.others.call(address, request).await?;
-        if ResponseCode::Success != response.code {
-            return Err(Failure::Unavailable);
-        }
-        let decode = move || B::decode(&response.body).map_err(|error| Failure::Refused(error.to_string()));
-        self.topics.runtime.blocking(decode).await
     }
 }

@@ -119,7 +119,7 @@ impl HeartbeatRequests {
     fn begin_added_topics(&self, group: &str, connection_id: u64) {
         if let Some((settings, topics)) = self.clients.differing_topics(group, connection_id)
             && settings.relies_on_offsets()
-            && Place::of(settings.consume_from_where) == Some(Place::End)
+            && Place::of(settings.consume_from_where) == Place::End
         {
             topics.into_iter().for_each(|topic| self.beginnings.begin_unassigned(group, topic));
         }

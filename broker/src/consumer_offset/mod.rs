@@ -2,7 +2,9 @@
 
 pub(crate) mod table;
 
-pub(crate) use table::{BEFORE_LIGHT_GROUP, Consumer, OffsetChange, OffsetCommit, hash_of, is_deleted_with};
+pub(crate) use table::{
+    BEFORE_LIGHT_GROUP, Consumer, OffsetChange, OffsetCommit, StartChange, hash_of, is_deleted_with,
+};
 pub use table::{OffsetTable, QueueOffsets};
 
 /// The most consumer offsets.

@@ -17,6 +17,7 @@ mod queue_offset;
 mod resets;
 mod slave_commits;
 mod snapshot;
+mod starts;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -39,6 +40,8 @@ use self::queue_offset::{NONE, QueueOffset};
 use self::resets::SharedResets;
 use self::slave_commits::SlaveCommit;
 use self::snapshot::{Snapshot, SnapshotOf};
+pub(crate) use self::starts::StartChange;
+use self::starts::Starts;
 use crate::error::BrokerError;
 use crate::state::{Change, Digest, Effect, StateError, Table, TableFile, TableId, cut, decode, encode};
 
@@ -67,6 +70,9 @@ pub(crate) enum OffsetChange {
         /// It travels here because releases without group versions ignore an unknown field, but not an unknown change.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         loss: Option<LossChange>,
+        /// These travel here for the same reason.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        starts: Vec<StartChange>,
     },
     /// Resets a group to other offsets.
     Reset { group: String, topic: String, offsets: QueueOffsets },
@@ -86,14 +92,14 @@ impl OffsetChange {
     /// Commits one offset.
     pub(crate) fn commit(group: &str, topic: &str, queue: u32, offset: i64) -> Self {
         let commit = OffsetCommit { group: group.to_owned(), topic: topic.to_owned(), queue, offset };
-        Self::Commit { commits: vec![commit], loss: None }
+        Self::Commit { commits: vec![commit], loss: None, starts: Vec::new() }
     }
 }
 
 /// Changes that commit these offsets.
 fn commit_all(commits: Vec<OffsetCommit>) -> Vec<Change> {
     let bytes_of = |commit: &OffsetCommit| commit_bytes(&commit.group, &commit.topic);
-    cut(commits, bytes_of, |commits| OffsetChange::Commit { commits, loss: None }.into())
+    cut(commits, bytes_of, |commits| OffsetChange::Commit { commits, loss: None, starts: Vec::new() }.into())
 }
 
 /// The most that a change takes for one offset: the names, and the JSON and the numbers around them.
@@ -130,6 +136,7 @@ pub struct OffsetTable {
     /// The sum of the digests of the committed offsets.
     digest: Mutex<Digest>,
     losses: Losses,
+    starts: RwLock<Starts>,
     forgotten: Forgotten,
     readers: Mutex<Readers>,
     pub(crate) first_pulls: FirstPulls,
@@ -157,6 +164,7 @@ impl OffsetTable {
             resets: SharedResets::default(),
             digest: Mutex::default(),
             losses: Losses::default(),
+            starts: RwLock::default(),
             forgotten: Forgotten::default(),
             readers: Mutex::default(),
             first_pulls: FirstPulls::default(),
@@ -264,6 +272,10 @@ impl OffsetTable {
         if self.with_place(group, topic, queue, set).is_none() && has_room() {
             self.add_place(group, topic, queue, set);
         }
+        self.note_change();
+    }
+
+    fn note_change(&self) {
         self.changes.fetch_add(1, Ordering::Release);
     }
 
@@ -330,6 +342,7 @@ impl OffsetTable {
             self.count.fetch_sub(removed, Ordering::Relaxed);
         }
         self.forgotten.lock().retain(|(group, topic)| !is_gone(group, topic));
+        self.remove_starts(&is_gone);
         self.resets.change(|resets| resets.remove(is_gone));
         // The file contains only committed offsets. It is not written again for a deletion that removed none.
         if removed > 0 {
@@ -357,7 +370,8 @@ impl Table for OffsetTable {
             OffsetChange::Commit { commits, .. } if commits.first().is_some_and(|one| one.offset == NONE) => {
                 self.forget_offsets(&commits);
             }
-            OffsetChange::Commit { commits, loss } => {
+            OffsetChange::Commit { commits, loss, starts } => {
+                starts.into_iter().for_each(|change| self.apply_start(change));
                 loss.into_iter().for_each(|change| self.apply_loss(change));
                 for commit in &commits {
                     self.commit(&commit.group, &commit.topic, commit.queue, commit.offset);
@@ -399,13 +413,15 @@ impl Table for OffsetTable {
             commits: &self.all(),
             resets: self.resets.all(),
             losses: self.losses.snapshot(),
+            starts: self.starts.read().replicated.clone(),
         })
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
-        let Snapshot { commits, resets, losses } = decode(TABLE, snapshot)?;
+        let Snapshot { commits, resets, losses, starts } = decode(TABLE, snapshot)?;
         self.losses.restore(losses);
         self.remove(|_, _| true);
+        self.restore_starts(starts);
         for commit in commits {
             self.set(&commit.group, &commit.topic, commit.queue, commit.offset);
         }

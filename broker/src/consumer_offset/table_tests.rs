@@ -39,7 +39,11 @@ fn what_is_noted_travels_once_and_the_newest_of_each_queue_only() {
     let change = noted.pop().expect("something was noted");
     assert_eq!(noted, []);
     let commit = |queue, offset| OffsetCommit { group: "G".into(), topic: "T".into(), queue, offset };
-    assert_eq!(change, OffsetChange::Commit { commits: vec![commit(0, 3), commit(1, 7)], loss: None }.into());
+    assert_eq!(
+        change,
+        OffsetChange::Commit { commits: vec![commit(0, 3), commit(1, 7)], loss: None, starts: Vec::new() }
+            .into()
+    );
     assert_eq!(offsets.take_noted(|_| true), []);
     offsets.apply(&change.bytes).unwrap();
     offsets.note("G", "T", 0, 3);
@@ -48,7 +52,7 @@ fn what_is_noted_travels_once_and_the_newest_of_each_queue_only() {
     offsets.note("G", "T", 0, 3);
     assert_eq!(
         offsets.take_noted(|_| true),
-        [OffsetChange::Commit { commits: vec![commit(0, 3)], loss: None }.into()]
+        [OffsetChange::Commit { commits: vec![commit(0, 3)], loss: None, starts: Vec::new() }.into()]
     );
 }
 
@@ -131,7 +135,10 @@ fn of_very_many_notes_the_first_are_taken_first_and_none_is_left() {
     offsets.note("G", "T", 0, 8);
     let commit = |queue, offset| OffsetCommit { group: "G".into(), topic: "T".into(), queue, offset };
     let commits = (TAKEN_MAX as u32..count).map(|queue| commit(queue, 7)).chain([commit(0, 8)]).collect();
-    assert_eq!(offsets.take_noted(|_| true), [OffsetChange::Commit { commits, loss: None }.into()]);
+    assert_eq!(
+        offsets.take_noted(|_| true),
+        [OffsetChange::Commit { commits, loss: None, starts: Vec::new() }.into()]
+    );
     assert_eq!(offsets.take_noted(|_| true), []);
 }
 

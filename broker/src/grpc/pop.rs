@@ -7,7 +7,6 @@ use super::client::GrpcClient;
 use super::lite::Source;
 use super::popped::PoppedMessage;
 use super::status::{Outcome, status_of_answer, status_of_lite_answer};
-use crate::beginning::{ASK, BEGIN};
 use crate::client::relay;
 use crate::lite;
 use crate::pop::ProxiedCall;
@@ -28,7 +27,7 @@ impl Pop {
         let request = match self.source {
             Source::Queues => {
                 let request = RemotingCommand::request_with(RequestCode::PopMessage, pop);
-                request.with_ext(BEGIN, ASK).with_ext(relay::CLIENT, &client.id)
+                request.with_ext(relay::CLIENT, &client.id)
             }
             Source::LiteTopics => {
                 let header = PopLiteMessageRequestHeader {

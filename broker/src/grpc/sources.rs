@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use disk::{Bug, planted};
+use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use grpc::messages::Code;
 use protocol::RemotingCommand;
 use protocol::header::{NotificationResponseHeader, PopMessageRequestHeader};
@@ -25,7 +25,6 @@ use super::client::GrpcClient;
 use super::cluster::{TopicRoute, Upstream};
 use super::pop::Pop;
 use super::status::{Outcome, header_of, is_transient, refused};
-use crate::beginning::{BEGIN, HAS_BEGUN, MARKED, MARKED_WITHIN, mark_if_new};
 
 /// The pause before a broker name that has failed is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -46,13 +45,12 @@ pub(super) async fn pop(
     (until, names_broker): (Instant, bool),
 ) -> Outcome<Option<Popped>> {
     let popping = match &*route.entries {
-        [only] => Either::Left(pop_from_only(client, route, &only.broker, asked, until)),
+        [only] => Either::Left(pop_from_only(client, &only.broker, asked, until)),
         // Without the box, the future of every receive would be larger.
         _ => {
             asked.header.poll_time = 0;
             Either::Right(Box::pin(pop_from_any(
                 client,
-                route,
                 in_turn(client, route, &asked.header, names_broker),
                 asked,
                 until,
@@ -99,7 +97,6 @@ fn in_turn<'a>(
 /// for a second.
 async fn pop_from_only(
     client: &Arc<GrpcClient>,
-    route: &TopicRoute,
     broker: &Upstream,
     asked: &mut Pop,
     until: Instant,
@@ -107,7 +104,7 @@ async fn pop_from_only(
     let mut is_first = true;
     loop {
         asked.header.poll_time = ms_until(client, until);
-        match pop_from(client, route, broker, (asked, until)).await {
+        match pop_from(client, broker, asked).await {
             Err(status)
                 if is_first
                     && status.code == Code::InternalServerError as i32
@@ -122,18 +119,17 @@ async fn pop_from_only(
 
 async fn pop_from_any(
     client: &Arc<GrpcClient>,
-    route: &TopicRoute,
     brokers: Vec<&Arc<Upstream>>,
     asked: &Pop,
     until: Instant,
 ) -> Outcome<Option<Popped>> {
     let ready: Vec<_> = brokers.iter().copied().filter(|broker| broker.is_ready()).collect();
     if let Some(earlier) = served_by(client, &brokers, asked).await {
-        return pop_from(client, route, earlier, (asked, until)).await;
+        return pop_from(client, earlier, asked).await;
     }
     let (mut has_answer, mut failure, mut refusal) = (false, None, None);
     for broker in if ready.is_empty() { &brokers } else { &ready } {
-        match pop_from(client, route, broker, (asked, until)).await {
+        match pop_from(client, broker, asked).await {
             Ok(None) => has_answer = true,
             Ok(found) => return Ok(found),
             Err(status) if is_transient(&status) => failure = Some(status),
@@ -154,9 +150,9 @@ async fn pop_from_any(
         && !left().is_zero()
     {
         if let Some(earlier) = served_by(client, &brokers, asked).await {
-            return pop_from(client, route, earlier, (asked, until)).await;
+            return pop_from(client, earlier, asked).await;
         }
-        let pause = match pop_from(client, route, broker, (asked, until)).await {
+        let pause = match pop_from(client, broker, asked).await {
             // Usually another consumer was faster.
             Ok(None) => (Duration::from_millis(1) * misses).min(FALSE_ALARM_PAUSE_MAX),
             Ok(found) => return Ok(found),
@@ -166,7 +162,7 @@ async fn pop_from_any(
         watched.push(watch(broker, misses + 1, pause));
     }
     match served_by(client, &brokers, asked).await {
-        Some(earlier) => pop_from(client, route, earlier, (asked, until)).await,
+        Some(earlier) => pop_from(client, earlier, asked).await,
         None => Ok(None),
     }
 }
@@ -216,34 +212,9 @@ async fn announces<'a>(
     }
 }
 
-/// Sends a pop to one broker name. If its group is new there, finds out where it begins, and sends it again.
-async fn pop_from(
-    client: &Arc<GrpcClient>,
-    route: &TopicRoute,
-    broker: &Upstream,
-    (asked, until): (&Pop, Instant),
-) -> Outcome<Option<Popped>> {
+/// Sends a pop to one broker name.
+async fn pop_from(client: &Arc<GrpcClient>, broker: &Upstream, asked: &Pop) -> Outcome<Option<Popped>> {
     let response = client.ask(broker.name(), asked.request(client)).await?;
-    if response.ext_fields.contains(HAS_BEGUN) {
-        // Without the box, the future of every receive would be larger.
-        let _unmarked_in_doubt =
-            Box::pin(timeout(MARKED_WITHIN, ask_names(client, route, &asked.header))).await;
-        let mut request = asked.request(client).with_ext(BEGIN, MARKED);
-        request.ext_fields.insert_i64("pollTime", asked.header.poll_time.min(ms_until(client, until)));
-        return found(client.ask(broker.name(), request).await?, broker, asked);
-    }
-    found(response, broker, asked)
-}
-
-/// Has all broker names of a topic mark the ends of their logs, if they all say that the group has not begun.
-async fn ask_names(client: &Arc<GrpcClient>, route: &TopicRoute, pop: &PopMessageRequestHeader) {
-    let Some(mut names) = client.shared.cluster.names_of(&pop.topic).await else { return };
-    names.extend(route.entries.iter().map(|entry| Arc::clone(entry.broker.name())));
-    let call = |name: &Arc<str>, request| client.order(name, request).map(Result::ok);
-    mark_if_new(&Vec::from_iter(names), (pop.consumer_group.as_str(), pop.topic.as_str()), call).await;
-}
-
-fn found(response: RemotingCommand, broker: &Upstream, asked: &Pop) -> Outcome<Option<Popped>> {
     Ok(asked.found(response, broker.name())?.map(|response| (Arc::clone(broker.name()), response)))
 }
 

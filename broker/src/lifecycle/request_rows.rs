@@ -32,7 +32,7 @@ pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestT
     let send_backs = send_back(parts);
     let topics = || Arc::clone(&parts.topic_writer);
     let others = OtherNames::new(topics(), Arc::clone(&parts.identity.broker), &parts.network);
-    let beginnings = Beginnings::new(topics(), Arc::clone(&parts.groups), Arc::clone(&others));
+    let beginnings = Beginnings::start(topics(), Arc::clone(&parts.groups), Arc::clone(&others), tasks);
     let popper = popper(parts, Arc::clone(&send_backs), &beginnings);
     let lite = LiteService::start(lite_parts(parts, Arc::clone(&send_backs)), tasks);
     let timers = Arc::clone(&parts.timers);

@@ -38,12 +38,14 @@ impl Puller {
         let since_loss = offsets.first_since_restore(store, topic, queue).map_or(begin, signed);
         let offset = begin.min(since_loss).max(signed(store.min_offset(topic, queue)));
         // Any other consumer may want older messages of the other queues, so it chooses in each of them.
-        if push.is_some_and(|settings| Place::of(settings.consume_from_where) == Some(Place::End))
-            && beginnings.marked_end(group, topic, queue).is_some_and(|end| end <= offset)
-        {
+        let starts_at_end = push.is_some_and(|settings| Place::of(settings.consume_from_where) == Place::End)
+            && beginnings.marked_end(group, topic, queue).is_some_and(|end| end <= offset);
+        if starts_at_end {
             beginnings.begin(group, &pull.topic, Place::End);
+        } else {
+            offsets.note_first(group, topic, queue, offset);
+            beginnings.begin(group, &pull.topic, Place::Chosen);
         }
-        offsets.note_first(group, topic, queue, offset);
     }
 
     /// Where a push consumer has begun that has asked a slave, an earlier leader or an earlier process. It may have prefetched messages
@@ -52,7 +54,10 @@ impl Puller {
         if is_young(&self.parts.store, &self.parts.config.get(), pull.topic.name(), pull.queue) {
             return Some(0);
         }
-        Place::of(settings.consume_from_where)
-            .map(|place| if place == Place::First { 0 } else { pull.offset })
+        match Place::of(settings.consume_from_where) {
+            Place::First => Some(0),
+            Place::Last | Place::End => Some(pull.offset),
+            Place::Chosen => None,
+        }
     }
 }

@@ -88,7 +88,14 @@ fn read(command: &[u8]) -> Result<LegacyCommand, BodyError> {
         "commitOffsets" => {
             let commits: Vec<Value> = value.take("commits")?;
             let commits = commits.into_iter().map(|commit| commit_of(&Members(commit)));
-            vec![OffsetChange::Commit { commits: commits.collect::<Result<_, _>>()?, loss: None }.into()]
+            vec![
+                OffsetChange::Commit {
+                    commits: commits.collect::<Result<_, _>>()?,
+                    loss: None,
+                    starts: Vec::new(),
+                }
+                .into(),
+            ]
         }
         "resetOffsets" => {
             let (group, topic) = (value.take("group")?, value.take("topic")?);

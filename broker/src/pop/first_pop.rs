@@ -1,20 +1,15 @@
 //! What counts as beginning for a consumer that pops (docs/adr/0100-first-offsets.md): its first pop that takes messages.
 //!
-//! An endpoint asks the other broker names itself, because it also knows names that no name server lists. Its pop says [`ASK`] in
-//! [`BEGIN`], and delivers nothing if the names have to be asked. The endpoint then repeats the pop.
-//!
 //! Always true: a pop passes messages only after its group's first offsets are durable.
 
 use std::sync::Arc;
 
 use runtime::of_process;
 
-use super::popped::Popped;
 use super::popper::{Pop, Popper};
-use crate::beginning::{ASK, BEGIN, Place};
-use crate::log::{LogError, fence};
-use crate::request::{Request, unsigned};
-use crate::state::TableId;
+use crate::beginning::Place;
+use crate::log::LogError;
+use crate::request::unsigned;
 
 /// Where a pop wants a group without offsets to begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,20 +18,13 @@ pub(super) enum Begin {
     First,
     /// At the last message, once this broker has asked the other names.
     Last,
-    /// At the last message, once the endpoint has asked them.
-    Ask,
     /// At the last message. The other names were asked.
     Marked,
 }
 
 impl Begin {
-    pub(super) fn of(request: &Request, init_mode: i32) -> Self {
-        match request.command.ext_fields.get(BEGIN) {
-            _ if init_mode == 0 => Self::First,
-            None => Self::Last,
-            Some(ASK) => Self::Ask,
-            Some(_) => Self::Marked,
-        }
+    pub(super) fn of(init_mode: i32) -> Self {
+        if init_mode == 0 { Self::First } else { Self::Last }
     }
 
     fn place(self) -> Place {
@@ -56,10 +44,6 @@ impl Popper {
         }
         if pop.begin == Begin::Marked || !parts.beginnings.is_undecided(group, topic) {
             return self.save_beginning(pop);
-        }
-        if pop.begin == Begin::Ask {
-            pop.reply.answer(Ok(Popped::NewGroup));
-            return None;
         }
         pop.begin = Begin::Marked;
         let there = Arc::clone(self);
@@ -83,19 +67,13 @@ impl Popper {
         pop.begin = Begin::First;
         let there = Arc::clone(self);
         self.parts.tasks.spawn(of_process(async move {
-            match there.save_offsets().await {
+            match there.parts.beginnings.persist(Vec::new()).await {
                 // Consumers continue on a full disk.
                 Ok(()) | Err(LogError::DiskFull | LogError::File(_)) => there.start(pop),
                 Err(error) => pop.reply.answer(Err(error.into())),
             }
         }));
         None
-    }
-
-    async fn save_offsets(&self) -> Result<(), LogError> {
-        let log = Arc::clone(&self.parts.log);
-        fence(&*log).await?;
-        self.parts.runtime.blocking(move || log.write_tables(&[TableId::ConsumerOffsets])).await
     }
 
     /// The first offset of a group that has never popped this queue.

@@ -14,8 +14,6 @@ pub(crate) enum Popped {
     /// There are messages, and the request takes none.
     There,
     None,
-    /// The group has not begun here, and has no mark.
-    NewGroup,
     /// Its attempt id has had its delivery.
     AttemptOver,
     /// Too many pops wait already.

@@ -7,7 +7,6 @@ use protocol::{RemotingCommand, ResponseCode, Text, own_fields};
 use super::popped::{Delivered, Popped};
 use super::proxied::{ProxiedReceive, SUPERSEDED};
 use super::receipt_fields::Receipts;
-use crate::beginning::HAS_BEGUN;
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::request::{Caller, Reply, Request, Responder, signed, success};
@@ -55,10 +54,6 @@ pub(super) fn answer_pop(
                 found.ext_fields.insert(SUPERSEDED, "true");
             }
             reply.answer_slices(found, messages, bytes);
-        }
-        Ok(Popped::NewGroup) => {
-            let empty = RemotingCommand::response(ResponseCode::PollingTimeout);
-            reply.answer(Ok(empty.with_ext(HAS_BEGUN, "false")));
         }
         Ok(Popped::AttemptOver) => reply.answer(Ok(attempt_over())),
         Ok(Popped::Full) => reply.answer(nothing(ResponseCode::PollingFull)),

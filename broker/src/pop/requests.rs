@@ -54,7 +54,7 @@ fn pop(popper: &Arc<Popper>, request: Request, reply: Reply) {
                 return reply.answer(Err(error));
             }
             note_filter(popper, &request, &header);
-            let begin = Begin::of(&request, header.init_mode);
+            let begin = Begin::of(header.init_mode);
             let receive = header.held_by.as_deref().and_then(|client| {
                 let names = (header.consumer_group.as_str(), header.topic.as_str(), client);
                 ProxiedReceive::note(
@@ -112,12 +112,8 @@ fn notify(popper: &Arc<Popper>, request: Request, reply: Reply) {
         Ok(header) => header,
         Err(error) => return reply.answer(Err(error.into())),
     };
-    if request.command.ext_fields.contains(BEGIN) {
-        return reply.answer(popper.parts.beginnings.respond(
-            &request.command,
-            &header.consumer_group,
-            &header.topic,
-        ));
+    if let Some(step) = request.command.ext_fields.get(BEGIN) {
+        return reply.answer(popper.parts.beginnings.respond(step, &header.consumer_group, &header.topic));
     }
     let asked = PopMessageRequestHeader {
         consumer_group: header.consumer_group,

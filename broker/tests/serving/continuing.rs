@@ -5,8 +5,7 @@ use std::time::Duration;
 use broker::Broker;
 use protocol::body::{Body, ConsumeStats, ConsumeType, MessageModel};
 use protocol::header::{
-    ConsumerSendMsgBackRequestHeader, NotificationRequestHeader, QueryConsumerOffsetRequestHeader,
-    QueryConsumerOffsetResponseHeader,
+    ConsumerSendMsgBackRequestHeader, QueryConsumerOffsetRequestHeader, QueryConsumerOffsetResponseHeader,
 };
 use protocol::{RemotingCommand, RequestCode};
 
@@ -68,34 +67,6 @@ async fn a_group_that_has_begun_at_the_end_skips_nothing_after_a_kill() {
     let mut again = pop_from_end(&world, &client, ANY).await;
     again.retain(|body| body != "c");
     assert_eq!(again, ["d", "e"]);
-    stop(broker).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_mark_that_arrives_late_passes_no_message_that_was_sent_meanwhile() {
-    let (world, broker, client) = World::serving(&[]).await;
-    make_topic(&client, "TopicA", 1).await;
-    fill_old_queue(&broker, &client, 0).await;
-    let step = |step| {
-        let header = NotificationRequestHeader {
-            consumer_group: "G".into(),
-            topic: "TopicA".into(),
-            ..NotificationRequestHeader::default()
-        };
-        RemotingCommand::request_with(RequestCode::Notification, &header).with_ext("groupBegin", step)
-    };
-    let asked = client.call(step("ask")).await;
-    // The group begins on another broker name.
-    for body in ["d", "e"] {
-        client.send("TopicA", 0, body, "").await;
-    }
-    let end = asked.ext_fields.get("groupMark").expect("the end of the log");
-    assert_eq!(client.call(step("mark").with_ext("groupMark", end)).await.code, 0);
-    let mut header = request(world.runtime.unix_ms(), ANY);
-    header.init_mode = 1;
-    let marked =
-        RemotingCommand::request_with(RequestCode::PopMessage, &header).with_ext("groupBegin", "marked");
-    assert_eq!(bodies(&popped(&client.call(marked).await, ANY)), [("c", 0), ("d", 0), ("e", 0)]);
     stop(broker).await;
 }
 

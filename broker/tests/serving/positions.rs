@@ -19,7 +19,7 @@ use protocol::{RemotingCommand, RequestCode};
 use tokio::time::Instant;
 
 use crate::popping::{make_topic, pass};
-use crate::simulated::{CLIENT, MASTER, World};
+use crate::simulated::{CLIENT, MASTER, World, copy};
 use crate::support::{Client, consumer, open_name_server, stop};
 use crate::trio::Trio;
 
@@ -210,15 +210,17 @@ async fn a_member_that_adds_a_topic_begins_it_although_it_is_assigned_no_queue()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broker_that_has_forgotten_where_a_group_began_repeats_its_unread_queues() {
+async fn a_broker_remembers_across_a_kill_where_a_group_started_in_its_unread_queues() {
     let (mut world, broker, client) = World::serving(&[]).await;
     three_old(&client, 1).await;
     client.offset("G", "TopicA", None).await;
     client.pull("G", "TopicA", 0, 0).await;
-    pass(6 * SECOND).await;
+    pass(SECOND).await;
+    send(&client, 1, 2).await;
     world.kill(broker).await;
-    let broker = world.start(&[]).await;
-    assert_eq!(in_second_queue(&world.client(), RequestCode::QueryConsumerOffset).await, Some(1));
+    let (broker, client) = (world.start(&[]).await, world.client());
+    assert_eq!(in_second_queue(&client, RequestCode::QueryConsumerOffset).await, None);
+    assert_eq!(in_second_queue(&client, RequestCode::GetMaxOffset).await, Some(3));
     stop(broker).await;
 }
 
@@ -287,7 +289,7 @@ async fn master(world: &World, number: u8, disk: &Arc<MemDisk>) -> (Broker, Clie
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_server_that_hangs_beside_another_gives_a_new_group_no_old_messages() {
+async fn name_servers_that_hang_give_a_new_group_no_old_messages() {
     let world = World::new();
     let _name_servers = [100, 101].map(|number| {
         let (network, disk) = (world.host(machine(number)), Arc::new(MemDisk::new()));
@@ -299,8 +301,86 @@ async fn a_name_server_that_hangs_beside_another_gives_a_new_group_no_old_messag
     world.network.cut(MASTER, machine(100));
     assert_eq!(client.offset("New", "TopicA", None).await, (22, None));
     world.network.cut(MASTER, machine(101));
-    assert_eq!(client.offset("InDoubt", "TopicA", None).await, (0, Some(1)));
+    assert_eq!(client.offset("G", "TopicA", None).await, (22, None));
+    assert_eq!(initial_offset(&client, "G").await, 3);
     stop(broker).await;
+}
+
+/// The offset at which a consumer that starts at the end reads queue 0.
+async fn initial_offset(client: &Client, group: &str) -> i64 {
+    if let (_, Some(stored)) = client.offset(group, "TopicA", None).await {
+        return stored;
+    }
+    let request = RemotingCommand::request(RequestCode::GetMaxOffset).with_ext("topic", "TopicA");
+    let response = client.call(request.with_ext("queueId", "0")).await;
+    response.ext_fields.get("offset").and_then(|offset| offset.parse().ok()).expect("an offset")
+}
+
+/// Two broker names whose queues 0 have the old messages 1 and 2.
+async fn two_old_names(world: &World, disks: &[Arc<MemDisk>; 2]) -> [(Broker, Client); 2] {
+    let names = [master(world, 1, &disks[0]).await, master(world, 2, &disks[1]).await];
+    for (_, client) in &names {
+        three_old(client, 0).await;
+    }
+    pass(SECOND).await;
+    names
+}
+
+/// Starts G with a pull consumer at the end of queue 0.
+async fn start_group(client: &Client) {
+    let offset = initial_offset(client, "G").await;
+    assert_eq!((offset, client.pull("G", "TopicA", 0, offset).await.code), (3, 19));
+    pass(SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_was_unreachable_starts_a_group_when_the_group_started_elsewhere() {
+    let world = World::new();
+    let _name_server = name_server(&world);
+    let [(first, at_first), (second, at_second)] = two_old_names(&world, &Default::default()).await;
+    // The connection exists, so the request for the mark arrives when the link returns.
+    initial_offset(&at_first, "Other").await;
+    world.network.cut(machine(1), machine(2));
+    start_group(&at_first).await;
+    send(&at_second, 0, 2).await;
+    pass(5 * SECOND).await;
+    world.network.mend(machine(1), machine(2));
+    pass(5 * SECOND).await;
+    assert_eq!(initial_offset(&at_second, "G").await, 3);
+    stop(first).await;
+    stop(second).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_is_killed_just_after_a_group_has_started_elsewhere_skips_nothing() {
+    let (world, disks) = (World::new(), Default::default());
+    let _name_server = name_server(&world);
+    let [(first, at_first), (second, at_second)] = two_old_names(&world, &disks).await;
+    start_group(&at_first).await;
+    send(&at_second, 0, 2).await;
+    let after_kill = Arc::new(MemDisk::new());
+    copy(&*disks[1], &*after_kill, Path::new("/store"));
+    stop(second).await;
+    let (second, at_second) = master(&world, 2, &after_kill).await;
+    stop(first).await;
+    assert_eq!(initial_offset(&at_second, "G").await, 3);
+    stop(second).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_started_during_an_outage_may_still_choose_the_first_message() {
+    let (world, disks) = (World::new(), Default::default());
+    let _name_server = name_server(&world);
+    let [(first, at_first), (second, _)] = two_old_names(&world, &disks).await;
+    stop(second).await;
+    start_group(&at_first).await;
+    let (second, at_second) = master(&world, 2, &disks[1]).await;
+    send(&at_second, 0, 2).await;
+    assert_eq!(second.parts().offsets.len(), 0);
+    assert_eq!(at_second.offset("G", "TopicA", None).await, (22, None));
+    assert_eq!(initial_offset(&at_second, "G").await, 3);
+    stop(first).await;
+    stop(second).await;
 }
 
 /// Has the group G consume TopicA.

@@ -1,7 +1,8 @@
-//! `consumerOffset.json`, as RocketMQ writes it. RocketMQ ignores the members for waiting resets, commits at a slave and losses.
+//! `consumerOffset.json`, as RocketMQ writes it. RocketMQ ignores the members for waiting resets, commits at a slave, losses and
+//! start positions.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use disk::{Bug, planted};
 use protocol::body::ConsumerOffsetSerializeWrapper;
@@ -49,9 +50,14 @@ impl OffsetTable {
     pub fn body(&self) -> ConsumerOffsetSerializeWrapper {
         let losses = Some(self.losses.snapshot()).filter(|losses| !losses.is_empty());
         let losses = losses.map(|losses| String::from_utf8_lossy(&encode(&losses)).into_owned());
+        let group_starts = {
+            let starts = &self.starts.read().replicated;
+            (!starts.is_empty()).then(|| String::from_utf8_lossy(&encode(starts)).into_owned())
+        };
         ConsumerOffsetSerializeWrapper {
             offset_table: by_key(self.all()),
             losses,
+            group_starts,
             waiting_reset_table: Some(by_key(self.forgotten())).filter(|keys| !keys.is_empty()),
             ..ConsumerOffsetSerializeWrapper::default()
         }
@@ -74,7 +80,7 @@ impl OffsetTable {
     pub(super) fn save_whole(&self) {
         // The second one renews the `.bak`, which stands in for a damaged file.
         self.whole_saves.store(2, Relaxed);
-        self.changes.fetch_add(1, Release);
+        self.note_change();
     }
 }
 
@@ -149,9 +155,11 @@ impl TableFile for OffsetTable {
                 }
             }
         }
+        let starts = self.take_unsaved_starts();
+        bytes += starts.iter().map(|change| change.bytes.len()).sum::<usize>();
         (bytes <= bytes_max && !has_removed).then(|| {
             commits.sort_unstable();
-            commit_all(commits)
+            [commit_all(commits), starts].concat()
         })
     }
 
@@ -173,6 +181,8 @@ impl TableFile for OffsetTable {
         }
         let forgotten = body.waiting_reset_table.iter().flatten().filter(|(_, queues)| queues.is_empty());
         self.load_forgotten(forgotten.map(|(key, _)| key.as_str()));
+        let starts = body.group_starts.as_ref().map(|starts| decode(TABLE, starts.as_bytes()));
+        self.restore_starts(starts.transpose()?.unwrap_or_default());
         let is_lacking = |known: &OffsetCommit| {
             offset_in(&body.offset_table, &known.group, &known.topic, known.queue).is_none()
         };

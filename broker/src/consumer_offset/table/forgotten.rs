@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::light::split_key;
 use super::queue_offset::NONE;
-use super::{OffsetChange, OffsetCommit, OffsetTable, QueueOffsets, commit_all};
+use super::{OffsetChange, OffsetCommit, OffsetTable, QueueOffsets, StartChange, commit_all};
 use crate::state::Change;
 
 /// Pairs of a group and a topic.
@@ -40,6 +40,10 @@ impl OffsetTable {
             commits.push(OffsetCommit { group, topic, queue, offset: NONE });
         }
         changes.extend(commit_all(commits));
+        if self.start_position(group, topic).is_some() {
+            let removed = StartChange::Removed { group: group.to_owned(), topic: topic.to_owned() };
+            changes.extend(StartChange::pack(vec![removed]));
+        }
         changes
     }
 

@@ -16,7 +16,7 @@ use crate::state::Change;
 const EMPTY_LOG: u64 = 1;
 
 pub(super) fn loss_change(change: LossChange) -> Change {
-    OffsetChange::Commit { commits: Vec::new(), loss: Some(change) }.into()
+    OffsetChange::Commit { commits: Vec::new(), loss: Some(change), starts: Vec::new() }.into()
 }
 
 /// The epochs, shared.

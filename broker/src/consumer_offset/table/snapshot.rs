@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use progress::Epochs;
 use serde::{Deserialize, Serialize, Serializer};
 
+use super::starts::GroupStarts;
 use super::{OffsetCommit, QueueOffsets};
 
 /// The content of a snapshot.
@@ -15,6 +16,8 @@ pub(super) struct Snapshot {
     pub(super) resets: Vec<(String, String, QueueOffsets)>,
     #[serde(default)]
     pub(super) losses: Epochs,
+    #[serde(default)]
+    pub(super) starts: GroupStarts,
 }
 
 /// The same for serialization, without a copy of the names for each queue.
@@ -25,6 +28,8 @@ pub(super) struct SnapshotOf<'a> {
     pub(super) resets: Vec<(String, String, QueueOffsets)>,
     #[serde(skip_serializing_if = "Epochs::is_empty")]
     pub(super) losses: Epochs,
+    #[serde(skip_serializing_if = "GroupStarts::is_empty")]
+    pub(super) starts: GroupStarts,
 }
 
 fn serialize_commits<S: Serializer>(

@@ -1,19 +1,17 @@
 //! The endpoint's requests to the name servers.
 //!
 //! Always true: a name server that is down delays a lookup by [`NEXT_AFTER`], and only once: the one that answered last is asked
-//! first. Only a new consumer group waits for all of them.
+//! first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use diagnostics::LOST_BROKERS;
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use net::Network;
-use protocol::body::{Body, BrokerData, ClusterInfo, TopicRouteData};
+use protocol::body::{Body, ClusterInfo, TopicRouteData};
 use protocol::header::route_request;
 use protocol::own_fields::{DOWN_BROKERS, FORGOTTEN_BROKERS};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
@@ -21,7 +19,6 @@ use remoting::{NoRequests, RemotingClient};
 use runtime::of_process;
 
 use super::{Cluster, Upstream};
-use crate::beginning::lost_in;
 use crate::config::LiveConfig;
 
 /// How long a name server may take.
@@ -150,27 +147,6 @@ impl NameServers {
 }
 
 impl Cluster {
-    /// The broker names that any name server lists for a topic. `None` unless all answer, because one that has just
-    /// started lacks some names, and `None` if one knows of a further name that is down.
-    pub(in crate::grpc) async fn names_of(&self, topic: &str) -> Option<BTreeSet<Arc<str>>> {
-        let ask = |address: String| async move {
-            let request = route_request(topic).with_ext(LOST_BROKERS, "true");
-            let response = self.name_servers.client.call(&address, request, RESPONSE_WITHIN).await.ok()?;
-            let brokers = match response.response_code()? {
-                ResponseCode::Success => TopicRouteData::decode(&response.body).ok()?.broker_datas,
-                ResponseCode::TopicNotExist => Vec::new(),
-                _ => return None,
-            };
-            Some((brokers, lost_in(&response)))
-        };
-        let asked: Vec<_> = self.name_servers.addresses().await.into_iter().map(ask).collect();
-        let (listed, lost): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().collect::<Option<_>>()?;
-        let learn =
-            |broker: &BrokerData| Arc::clone(self.learn(&broker.broker_name, &broker.broker_addrs).name());
-        let names: BTreeSet<Arc<str>> = listed.iter().flatten().map(learn).collect();
-        lost.iter().flatten().all(|name| names.contains(name.as_str())).then_some(names)
-    }
-
     /// Learns the broker names of this endpoint's cluster. Waits only for the first list, or while no broker is known.
     pub(super) async fn list_brokers(self: &Arc<Self>) {
         let is_unknown = |local: &Arc<Upstream>| local.replica().is_none() && local.needs_lookup();

@@ -14,6 +14,7 @@ bodies! {
         waiting_reset_table: Option<BTreeMap<String, BTreeMap<i32, i64>>> => "waitingResetTable",
         slave_commit_table: Option<BTreeMap<String, BTreeMap<i32, i64>>> => "slaveCommitTable",
         losses: Option<String> => "losses",
+        group_starts: Option<String> => "groupStarts",
     }
 
     /// `config/delayOffset.json` and GET_ALL_DELAY_OFFSET: by delay level.

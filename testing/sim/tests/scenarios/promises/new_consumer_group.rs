@@ -10,6 +10,11 @@ everywhere!(
     a_deployment_that_adds_an_old_topic_gets_them_on_every_broker_name,
     a_group_that_began_without_a_broker_name_skips_nothing_there,
     a_group_skips_nothing_while_the_name_on_which_it_began_is_down,
+    a_group_skips_nothing_after_two_outages_and_restarts_of_all_servers,
+    a_name_that_returns_goes_back_only_to_the_end_of_its_outage,
+    a_new_group_gets_no_history_while_a_broker_name_is_stopped,
+    a_new_group_gets_no_history_while_the_brokers_cannot_reach_each_other,
+    a_new_group_gets_no_history_while_no_name_server_responds,
     a_change_that_adds_no_queue_copies_nothing_from_other_broker_names,
 );
 
@@ -82,6 +87,79 @@ async fn a_group_skips_nothing_while_the_name_on_which_it_began_is_down(cell: Ce
     site.send(&numbered("new", 12)).await;
     site.consume(Consumer::ALL).await;
     site.expect(BILLING, &numbered("new", 12)).await;
+}
+
+async fn a_group_skips_nothing_after_two_outages_and_restarts_of_all_servers(cell: Cell) {
+    let mut site = begin_without_second(cell).await;
+    site.stop_name(FIRST).await;
+    site.restart_name_server().await;
+    site.start_name(SECOND).await;
+    pass(ROUTES).await;
+    site.send(&numbered("new", 20)).await;
+    site.stop_name(SECOND).await;
+    site.start_name(SECOND).await;
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, &numbered("new", 20)).await;
+}
+
+/// Two broker names whose four queues each have an old message and a last one.
+async fn with_history(cell: Cell) -> Site {
+    let site = two_names(cell).await;
+    site.age_orders().await;
+    site.send(&numbered("old", 4)).await;
+    site.send(&numbered("last", 4)).await;
+    site
+}
+
+/// Checks that the group gets nothing old from these many queues. As in RocketMQ, a pop gets the last message of each.
+async fn expect_no_history(site: &Site, queues: usize) {
+    let count = if site.cell.protocol == Protocol::Pull { 0 } else { queues };
+    let bodies = site.expect_any(BILLING, count).await;
+    assert!(bodies.iter().all(|body| body.starts_with("last")), "{bodies:?}");
+}
+
+async fn a_name_that_returns_goes_back_only_to_the_end_of_its_outage(cell: Cell) {
+    let mut site = with_history(cell).await;
+    site.stop_name(SECOND).await;
+    let job = site.consume(Consumer::ALL).await;
+    expect_no_history(&site, 2).await;
+    pass(SAVED).await;
+    job.stop().await;
+    site.start_name(SECOND).await;
+    pass(ROUTES).await;
+    // The second name has caught up, and needs the first one no more.
+    site.stop_name(FIRST).await;
+    site.consume(Consumer::ALL).await;
+    expect_no_history(&site, 2).await;
+}
+
+async fn a_new_group_gets_no_history_while_a_broker_name_is_stopped(cell: Cell) {
+    let site = with_history(cell).await;
+    site.stop_name(SECOND).await;
+    site.consume(Consumer::ALL).await;
+    expect_no_history(&site, 2).await;
+    site.send("new").await;
+    site.expect(BILLING, "new").await;
+}
+
+async fn a_new_group_gets_no_history_while_the_brokers_cannot_reach_each_other(cell: Cell) {
+    let site = with_history(cell).await;
+    site.separate_names();
+    site.consume(Consumer::ALL).await;
+    pass(SAVED).await;
+    // A gRPC endpoint is part of a broker, so it serves only the queues of that name.
+    expect_no_history(&site, if cell.protocol == Protocol::Grpc { 2 } else { 4 }).await;
+}
+
+/// Only the brokers lose the name server, so that the consumer finds its route.
+async fn a_new_group_gets_no_history_while_no_name_server_responds(cell: Cell) {
+    let site = with_history(cell).await;
+    site.cut_off_name_server();
+    site.consume(Consumer::ALL).await;
+    pass(SAVED).await;
+    expect_no_history(&site, 4).await;
+    site.send(&numbered("new", 4)).await;
+    site.expect(BILLING, &numbered("new", 4)).await;
 }
 
 async fn a_change_that_adds_no_queue_copies_nothing_from_other_broker_names(cell: Cell) {

@@ -247,6 +247,30 @@ impl Site {
         }
     }
 
+    /// Stops the name server in order, and starts it with its disk.
+    pub async fn restart_name_server(&mut self) {
+        let name_server = self.cluster.machine_mut(NAME_SERVER);
+        name_server.stop();
+        until("the name server has stopped", async || !name_server.is_running()).await;
+        name_server.start();
+    }
+
+    /// Drops all packets between the brokers and the name server.
+    pub fn cut_off_name_server(&self) {
+        for machine in self.names.iter().flatten() {
+            self.surroundings.network.cut(address(machine.number()), address(NAME_SERVER));
+        }
+    }
+
+    /// Drops all packets between the two broker names.
+    pub fn separate_names(&self) {
+        for first in self.machines(FIRST) {
+            for second in self.machines(SECOND) {
+                self.surroundings.network.cut(address(first.number()), address(second.number()));
+            }
+        }
+    }
+
     /// Sets all clocks forward, so that a long time passes at no cost.
     pub fn skip(&self, time: Duration) {
         let machines = self.names.iter().flatten().chain(self.cluster.machines());

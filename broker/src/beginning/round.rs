@@ -1,0 +1,97 @@
+//! The requests between the broker names of a topic about a new consumer group. Each is a NOTIFICATION with the field [`BEGIN`].
+//!
+//! One round of [`MARK`] requests precedes the group's first response. When the group then consumes, the names that have responded get
+//! the [`Place`] at which it has started.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use protocol::header::NotificationRequestHeader;
+use protocol::{RemotingCommand, RequestCode};
+use tokio::time::{Instant, timeout_at};
+
+use super::other_names::{Failure, OtherNames};
+use super::place::Place;
+use crate::request::success;
+
+/// The field with [`MARK`], or with the name of a [`Place`].
+pub(crate) const BEGIN: &str = "groupBegin";
+/// A group is about to start.
+const MARK: &str = "mark";
+/// In the response: whether the group has started on the responding name.
+const HAS_STARTED: &str = "groupHasBegun";
+/// In the response: how many milliseconds ago it started, if that is known.
+const AGE_MS: &str = "groupAgeMs";
+/// How long a consumer waits for the other names. Remoting clients wait three seconds or more for their offset.
+pub(super) const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the other broker names have responded to [`MARK`].
+#[derive(Debug, Default)]
+pub(super) struct Responses {
+    /// The addresses of the names that have set their marks in time. A later mark may lie after the group's start.
+    pub(super) marked: Vec<String>,
+    /// Whether a name or the name servers did not respond.
+    pub(super) is_incomplete: bool,
+    /// Whether the group has already started on one of the names.
+    pub(super) has_started: bool,
+    /// How long ago it started, if one of them knows.
+    pub(super) age_ms: Option<i64>,
+}
+
+/// Has the other names of a topic set their marks for a group, unless it has started there.
+pub(super) async fn mark(others: &OtherNames, group: &str, topic: &str) -> Responses {
+    let deadline = Instant::now() + ROUND_TIMEOUT;
+    let route = others.route_or_last_known(topic).await;
+    let mut calls = Vec::new();
+    for address in route.addresses.values() {
+        calls.push(timeout_at(deadline, others.call(address, request(group, topic, MARK))));
+    }
+    let mut responses = Responses { is_incomplete: route.lacks_name, ..Responses::default() };
+    for (address, result) in route.addresses.values().zip(join_all(calls).await) {
+        match result.unwrap_or(Err(Failure::Unavailable)) {
+            Ok(response) if response.ext_fields.get(HAS_STARTED) == Some("true") => {
+                let age_ms = response.ext_fields.get(AGE_MS).and_then(|age| age.parse().ok());
+                responses.has_started = true;
+                responses.age_ms = responses.age_ms.max(age_ms);
+            }
+            Ok(_) => responses.marked.push(address.clone()),
+            Err(Failure::Refused(_)) => {}
+            Err(Failure::Unavailable) => responses.is_incomplete = true,
+        }
+    }
+    responses
+}
+
+/// Tells these names that a group has started. A name that misses it learns of the group when it catches up, or when a consumer arrives.
+pub(super) async fn announce(
+    others: &OtherNames,
+    addresses: &[String],
+    group: &str,
+    topic: &str,
+    place: Place,
+) {
+    let mut calls = Vec::new();
+    for address in addresses {
+        calls.push(others.call(address, request(group, topic, place.name())));
+    }
+    join_all(calls).await;
+}
+
+/// The response to either request.
+pub(super) fn response(has_started: bool, age_ms: Option<i64>) -> RemotingCommand {
+    let response = success().with_ext(HAS_STARTED, &has_started.to_string());
+    match age_ms {
+        Some(age_ms) => response.with_ext(AGE_MS, &age_ms.to_string()),
+        None => response,
+    }
+}
+
+fn request(group: &str, topic: &str, step: &str) -> RemotingCommand {
+    let header = NotificationRequestHeader {
+        consumer_group: group.into(),
+        topic: topic.into(),
+        queue_id: -1,
+        ..NotificationRequestHeader::default()
+    };
+    RemotingCommand::request_with(RequestCode::Notification, &header).with_ext(BEGIN, step)
+}

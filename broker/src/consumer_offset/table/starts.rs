@@ -1,0 +1,199 @@
+//! Where consumer groups have started on topics in which they may still lack offsets (docs/adr/0100-first-offsets.md).
+//!
+//! These changes travel in commits without offsets, which every release can apply. A replica that runs 0.11.0 drops them, so they are no
+//! part of the digest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{OffsetChange, OffsetTable, commit_bytes};
+use crate::state::{Change, cut};
+
+/// A change of the [`GroupStarts`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum StartChange {
+    /// A group is owed the messages of a topic from this position of the log on. An earlier start of the group stays in force.
+    Started { group: String, topic: String, position: u64 },
+    /// An operator has deleted the group's offsets in the topic.
+    Removed { group: String, topic: String },
+    /// Sets or clears [`GroupStarts::outage_end`].
+    OutageEnd(Option<u64>),
+}
+
+impl StartChange {
+    /// Packs changes for the log.
+    pub(crate) fn pack(starts: Vec<Self>) -> Vec<Change> {
+        let bytes_of = |start: &Self| match start {
+            Self::Started { group, topic, .. } | Self::Removed { group, topic } => commit_bytes(group, topic),
+            Self::OutageEnd(_) => commit_bytes("", ""),
+        };
+        cut(starts, bytes_of, |starts| {
+            OffsetChange::Commit { commits: Vec::new(), loss: None, starts }.into()
+        })
+    }
+}
+
+/// The start positions of one broker name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct GroupStarts {
+    /// Group → topic → position in the log.
+    positions: BTreeMap<String, BTreeMap<String, u64>>,
+    /// Where the log ended when this name returned from an outage, until it has learned which groups started elsewhere meanwhile.
+    outage_end: Option<u64>,
+}
+
+impl GroupStarts {
+    pub(super) fn is_empty(&self) -> bool {
+        self.positions.is_empty() && self.outage_end.is_none()
+    }
+
+    fn position(&self, group: &str, topic: &str) -> Option<u64> {
+        self.positions.get(group)?.get(topic).copied()
+    }
+}
+
+/// The replicated [`GroupStarts`], and what only this process knows about them.
+#[derive(Debug, Default)]
+pub(super) struct Starts {
+    pub(super) replicated: GroupStarts,
+    /// The groups and topics whose positions a classic broker has yet to write to its journal.
+    unsaved: BTreeSet<(String, String)>,
+    /// Where the log ended when this process became the leader, until it has caught up.
+    led_from: Option<u64>,
+}
+
+impl OffsetTable {
+    /// The position from which a group is owed the messages of the queues in which it has no offset.
+    pub(crate) fn start_position(&self, group: &str, topic: &str) -> Option<u64> {
+        self.starts.read().replicated.position(group, topic)
+    }
+
+    /// Records that an outage has ended: this process leads from this position on.
+    pub(crate) fn end_outage(&self, position: u64) {
+        self.starts.write().led_from = Some(position);
+    }
+
+    /// The end of the earliest outage during which a group may have started elsewhere without this name's knowledge.
+    pub(crate) fn outage_end(&self) -> Option<u64> {
+        let starts = self.starts.read();
+        starts.replicated.outage_end.into_iter().chain(starts.led_from).min()
+    }
+
+    /// The part of [`Self::outage_end`] that outlasts a restart.
+    pub(crate) fn persisted_outage_end(&self) -> Option<u64> {
+        self.starts.read().replicated.outage_end
+    }
+
+    /// Records that this process knows the groups that started elsewhere before it became the leader.
+    pub(crate) fn finish_catch_up(&self) {
+        self.starts.write().led_from = None;
+    }
+
+    pub(super) fn apply_start(&self, change: StartChange) {
+        match change {
+            StartChange::Started { group, topic, position } => {
+                let mut starts = self.starts.write();
+                if starts.replicated.positions.len() < self.limit {
+                    let topics = starts.replicated.positions.entry(group.clone()).or_default();
+                    topics.entry(topic.clone()).or_insert(position);
+                    starts.unsaved.insert((group, topic));
+                    self.note_change();
+                }
+            }
+            StartChange::Removed { group, topic } => {
+                self.remove_starts(|of, name| of == group && name == topic)
+            }
+            StartChange::OutageEnd(position) => {
+                self.starts.write().replicated.outage_end = position;
+                self.save_whole();
+            }
+        }
+    }
+
+    /// Removes the positions of deleted groups or topics.
+    pub(super) fn remove_starts(&self, is_gone: impl Fn(&str, &str) -> bool) {
+        let mut starts = self.starts.write();
+        starts.unsaved.retain(|(group, topic)| !is_gone(group, topic));
+        starts.replicated.positions.retain(|group, topics| {
+            if topics.extract_if(.., |topic, _| is_gone(group, topic)).count() > 0 {
+                self.save_whole();
+            }
+            !topics.is_empty()
+        });
+    }
+
+    /// Replaces the positions by those of a snapshot, a file or a master.
+    pub(super) fn restore_starts(&self, restored: GroupStarts) {
+        let mut starts = self.starts.write();
+        if starts.replicated != restored {
+            starts.replicated = restored;
+            self.save_whole();
+        }
+    }
+
+    /// The positions that were added since the last call, for the journal.
+    pub(super) fn take_unsaved_starts(&self) -> Vec<Change> {
+        let mut starts = self.starts.write();
+        let started = std::mem::take(&mut starts.unsaved).into_iter().filter_map(|(group, topic)| {
+            let position = starts.replicated.position(&group, &topic)?;
+            Some(StartChange::Started { group, topic, position })
+        });
+        StartChange::pack(started.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{Table, TableFile};
+
+    /// The stored forms of release 0.12.0.
+    const CHANGE: &str = r#"{"Commit":{"commits":[],"starts":[{"Started":{"group":"G","topic":"T","position":7}},{"OutageEnd":9}]}}"#;
+    const SNAPSHOT: &str =
+        r#"{"commits":[],"resets":[],"starts":{"positions":{"G":{"T":7}},"outage_end":9}}"#;
+    const FILE: &str =
+        r#"{"offsetTable":{},"groupStarts":"{\"positions\":{\"G\":{\"T\":7}},\"outage_end\":9}"}"#;
+
+    fn started() -> OffsetTable {
+        let table = OffsetTable::new(10);
+        table.apply(CHANGE.as_bytes()).unwrap();
+        table
+    }
+
+    #[test]
+    fn positions_are_read_from_the_log_a_snapshot_and_a_file() {
+        let [restored, loaded, reloaded] = [(); 3].map(|()| OffsetTable::new(10));
+        restored.restore(SNAPSHOT.as_bytes()).unwrap();
+        loaded.load(FILE.as_bytes()).unwrap();
+        reloaded.load(&started().text()).unwrap();
+        for table in [started(), restored, loaded, reloaded] {
+            assert_eq!((table.start_position("G", "T"), table.outage_end()), (Some(7), Some(9)));
+            assert_eq!(table.snapshot(), SNAPSHOT.as_bytes());
+            assert_eq!(table.digest(), OffsetTable::new(10).digest());
+        }
+    }
+
+    #[test]
+    fn the_journal_gets_each_position_once() {
+        let (table, replayed) = (started(), OffsetTable::new(10));
+        for change in table.take_unsaved_starts() {
+            replayed.apply(&change.bytes).unwrap();
+        }
+        assert_eq!(replayed.start_position("G", "T"), Some(7));
+        assert_eq!(table.take_unsaved_starts(), []);
+    }
+
+    #[test]
+    fn a_position_is_deleted_with_its_group_its_topic_or_its_offsets() {
+        let of_group = OffsetChange::RemoveGroup { group: "G".into() };
+        let of_topic = OffsetChange::RemoveTopic { topic: "T".into() };
+        for changes in [vec![of_group.into()], vec![of_topic.into()], started().forgetting("G", "T")] {
+            let table = started();
+            for change in changes {
+                table.apply(&change.bytes).unwrap();
+            }
+            assert_eq!(table.start_position("G", "T"), None);
+        }
+    }
+}
