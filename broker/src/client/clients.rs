@@ -26,7 +26,7 @@ use super::consumers::{ConsumerGroup, ConsumerSettings};
 use super::copied::PeerList;
 use super::lite_channels::LiteChannels;
 use super::members::text_of;
-use super::registry::{Client, ClientRegistry, LastHeartbeat, Registered, RegistryLimits};
+use super::registry::{Client, ClientRegistry, Registered, RegistryLimits};
 use crate::config::LiveConfig;
 use crate::consumer_group::GroupTable;
 use crate::consumer_offset::OffsetTable;
@@ -225,7 +225,7 @@ impl Clients {
 
     /// Registers a client after a heartbeat. Followers and slaves notify the members too: the master may be down, and the leader has
     /// no connection to a copied member.
-    pub(crate) fn register(&self, sender: Sender, data: &HeartbeatData) -> Result<(), BrokerError> {
+    pub(crate) fn register(&self, sender: Sender, data: HeartbeatData) -> Result<(), BrokerError> {
         let client = Client {
             connection_id: sender.channel.id(),
             channel: sender.channel,
@@ -246,24 +246,14 @@ impl Clients {
         outcome
     }
 
-    /// Keeps a heartbeat that was registered whole, so that [`Self::renew`] can take its repeats.
-    pub(super) fn keep_heartbeat(&self, connection_id: u64, last: LastHeartbeat) {
-        self.registry.write().keep_heartbeat(connection_id, last);
-    }
-
-    /// Renews a client whose heartbeat repeats its last one. Returns false if that has to be registered again.
-    pub(super) fn renew(&self, connection_id: u64, data: &HeartbeatData) -> bool {
-        self.registry.write().renew(connection_id, data, (self.runtime.now(), self.runtime.unix_ms()))
-    }
-
-    fn register_groups(&self, data: &HeartbeatData, client: &Client) -> Result<(), BrokerError> {
+    fn register_groups(&self, data: HeartbeatData, client: &Client) -> Result<(), BrokerError> {
         let mut outcome = Ok(());
-        for consumer in &data.consumer_data_set {
+        for consumer in data.consumer_data_set {
             // A refusal in one group must not keep the client out of its others.
             let registered = self.register_consumer(consumer, client);
             outcome = outcome.and(registered);
         }
-        for producer in &data.producer_data_set {
+        for producer in data.producer_data_set {
             match self.registry.write().register_producer(&producer.group_name, client) {
                 Registered::Known => {}
                 Registered::Joined | Registered::Changed => {
@@ -275,16 +265,21 @@ impl Clients {
         outcome
     }
 
-    fn register_consumer(&self, consumer: &ConsumerData, client: &Client) -> Result<(), BrokerError> {
-        let (group, settings) = (consumer.group_name.as_str(), ConsumerSettings::of(consumer));
-        let subscriptions = &consumer.subscription_data_set;
-        let mut registry = self.registry.write();
-        registry.check_namespace(group, &client.namespace)?;
-        let outcome = registry.register_consumer(group, settings, subscriptions.clone(), client);
-        drop(registry);
+    fn register_consumer(&self, consumer: ConsumerData, client: &Client) -> Result<(), BrokerError> {
+        let settings = ConsumerSettings {
+            consume_type: consumer.consume_type,
+            message_model: consumer.message_model,
+            consume_from_where: consumer.consume_from_where,
+        };
+        let group = consumer.group_name;
         // A relayed consumer may have got its group's subscriptions in place of its own.
-        if client.channel.rebalances() && !matches!(outcome, Registered::Full { .. }) {
-            self.describe(group, client.connection_id, subscriptions);
+        let own = client.channel.rebalances().then(|| consumer.subscription_data_set.clone());
+        let mut registry = self.registry.write();
+        registry.check_namespace(&group, &client.namespace)?;
+        let outcome = registry.register_consumer(&group, settings, consumer.subscription_data_set, client);
+        drop(registry);
+        if let Some(own) = own.filter(|_| !matches!(outcome, Registered::Full { .. })) {
+            self.describe(&group, client.connection_id, &own);
         }
         match outcome {
             Registered::Known => {}
@@ -294,9 +289,9 @@ impl Clients {
                     let (client, peer) = (&*client.client_id, client.channel.peer());
                     tracing::info!(group, client, %peer, "a consumer joined its group");
                 }
-                self.stats.by_name.add(StatName::ConsumerRegisterTime, group, 1);
+                self.stats.by_name.add(StatName::ConsumerRegisterTime, &group, 1);
                 if settings.message_model != MessageModel::Broadcasting {
-                    self.notify_members(group);
+                    self.notify_members(&group);
                 }
             }
         }
@@ -527,7 +522,7 @@ mod tests {
                 language: LanguageCode::Java,
                 version: 479,
             },
-            &data,
+            data,
         )
     }
 

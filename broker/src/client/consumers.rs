@@ -7,9 +7,7 @@ use super::members::{Filters, Member, text_of};
 use super::registry::Client;
 use super::subscription::Subscription;
 use super::topic_filters::TopicFilters;
-use protocol::body::{
-    ConsumeFromWhere, ConsumeType, ConsumerData, ConsumerRunningInfo, MessageModel, SubscriptionData,
-};
+use protocol::body::{ConsumeFromWhere, ConsumeType, ConsumerRunningInfo, MessageModel, SubscriptionData};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -25,11 +23,6 @@ pub struct ConsumerSettings {
 }
 
 impl ConsumerSettings {
-    pub(super) fn of(consumer: &ConsumerData) -> Self {
-        let &ConsumerData { consume_type, message_model, consume_from_where, .. } = consumer;
-        Self { consume_type, message_model, consume_from_where }
-    }
-
     /// Whether the consumers always begin at their group's offsets. Only push consumers that share the queues do.
     pub(crate) fn relies_on_offsets(self) -> bool {
         self.consume_type == ConsumeType::ConsumePassively && self.message_model == MessageModel::Clustering

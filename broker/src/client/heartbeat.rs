@@ -15,13 +15,11 @@ use protocol::{RequestCode, perm, sys_flag, topic};
 use super::clients::{Clients, Sender};
 use super::limits::{check_client_id, check_heartbeat, check_name};
 use super::namespaces::namespace_of;
-use super::registry::LastHeartbeat;
 use super::relayed_clients::RelayedClients;
 use super::wanted::{FilterError, Wanted};
 use crate::beginning::{Beginnings, Place};
 use crate::config::LiveConfig;
 use crate::consumer_group::GroupWriter;
-use crate::consumer_offset::hash_of;
 use crate::error::BrokerError;
 use crate::log::{BrokerLog, LogError};
 use crate::request::{Access, Answer, Request, Row, Run, success};
@@ -30,8 +28,6 @@ use crate::topic::TopicWriter;
 
 /// In CHECK_CLIENT_CONFIG: a gRPC endpoint asks only whether the client passes the guard. In the response: this broker checks users.
 pub(crate) const AUTHENTICATE: &str = "authenticate";
-/// A larger heartbeat is registered each time, so that a connection keeps little memory.
-const KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// What heartbeats and related requests need.
 pub(crate) struct HeartbeatRequests {
@@ -59,62 +55,29 @@ pub(super) fn rows(heartbeats: &Arc<HeartbeatRequests>) -> Vec<Row> {
 
 /// HEART_BEAT.
 async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer {
-    let (connection_id, user, namespace) =
-        (request.caller.number(), request.user(), namespace_of(&request.command));
-    let (language, version) = (request.command.language, request.command.version);
-    let (sender_hash, body_hash) = (hash_of((user, namespace, language, version)), hash_of(request.body()));
-    let last =
-        service.clients.read().last_heartbeat(connection_id).filter(|last| last.sender_hash == sender_hash);
-    if last
-        .as_ref()
-        .is_some_and(|last| last.body_hash == body_hash && service.renew(connection_id, &last.data))
-    {
-        return Ok(success());
-    }
-    let mut data = sorted(HeartbeatData::decode(request.body())?);
-    if last.is_some_and(|last| last.data == data && service.renew(connection_id, &data)) {
-        return Ok(success());
-    }
+    let mut data = HeartbeatData::decode(request.body())?;
     check_heartbeat(&data)?;
     if data.client_id.is_empty() {
         service.report_missing_id(&request, &data);
     }
-    let groups = data.consumer_data_set.len();
     // A follower creates nothing: it only keeps the registry up to date, and the leader gets the same heartbeat.
     if service.log.is_leader() {
         service.create_missing(&mut data).await?;
     }
+    let (language, version) = (request.command.language, request.command.version);
+    let user = request.user().into();
     let channel = Arc::clone(request.caller.channel());
-    let sender = Sender { channel, user: user.into(), namespace: namespace.into(), language, version };
-    service.clients.register(sender, &data)?;
+    let namespace = namespace_of(&request.command).into();
+    let groups: Vec<String> =
+        data.consumer_data_set.iter().map(|consumer| consumer.group_name.clone()).collect();
+    service.clients.register(Sender { channel, user, namespace, language, version }, data)?;
     if service.log.is_leader() {
-        for consumer in &data.consumer_data_set {
-            service.begin_added_topics(&consumer.group_name, connection_id);
-        }
-    }
-    let is_whole = !data.client_id.is_empty() && data.consumer_data_set.len() == groups;
-    if is_whole && request.body().len() <= KEPT_BYTES_MAX {
-        service.clients.keep_heartbeat(connection_id, LastHeartbeat { sender_hash, body_hash, data });
+        groups.iter().for_each(|group| service.begin_added_topics(group, request.caller.number()));
     }
     Ok(success())
 }
 
-/// Java lists the groups of a client in another order each time.
-fn sorted(mut data: HeartbeatData) -> HeartbeatData {
-    data.producer_data_set.sort_by(|one, other| one.group_name.cmp(&other.group_name));
-    data.consumer_data_set.sort_by(|one, other| one.group_name.cmp(&other.group_name));
-    for consumer in &mut data.consumer_data_set {
-        consumer.subscription_data_set.sort_by(|one, other| one.topic.cmp(&other.topic));
-    }
-    data
-}
-
 impl HeartbeatRequests {
-    /// Takes a heartbeat that repeats the last one of its connection, unless that would change or create anything.
-    fn renew(&self, connection_id: u64, data: &HeartbeatData) -> bool {
-        !(self.log.is_leader() && self.is_any_missing(data)) && self.clients.renew(connection_id, data)
-    }
-
     /// In a rolling deployment, old members may be assigned all queues of a topic that only new ones read. No pull would then begin it.
     fn begin_added_topics(&self, group: &str, connection_id: u64) {
         if let Some((settings, topics)) = self.clients.differing_topics(group, connection_id)
@@ -153,8 +116,7 @@ impl HeartbeatRequests {
         }
     }
 
-    /// Whether a consumer group of a heartbeat, or its retry topic, does not exist.
-    fn is_any_missing(&self, data: &HeartbeatData) -> bool {
+    async fn try_create_missing(&self, data: &mut HeartbeatData) -> Result<(), BrokerError> {
         let is_known = |consumer: &ConsumerData| {
             self.groups.find(&consumer.group_name).is_some_and(|group| {
                 group.is_light()
@@ -162,11 +124,7 @@ impl HeartbeatRequests {
                     || !has_retry_topic(&consumer)
             })
         };
-        !data.consumer_data_set.iter().all(is_known)
-    }
-
-    async fn try_create_missing(&self, data: &mut HeartbeatData) -> Result<(), BrokerError> {
-        if !self.is_any_missing(data) {
+        if data.consumer_data_set.iter().all(is_known) {
             return Ok(());
         }
         data.consumer_data_set.retain(|consumer| {

@@ -46,10 +46,6 @@ impl KnownFilters {
         !self.changed.is_empty()
     }
 
-    pub(super) fn has_changed_in(&self, group: &str) -> bool {
-        self.has_changed() && self.of_group(group).any(|(_, filters)| filters.has_changed())
-    }
-
     /// Changes the filters of one group and topic.
     pub(super) fn update(&mut self, group: &str, topic: &str, update: impl FnOnce(&mut TopicFilters)) {
         let topics = self.groups.entry(group.to_owned()).or_default();

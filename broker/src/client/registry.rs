@@ -3,9 +3,6 @@
 //! Always true: a connection that is closed or silent for too long is in no group, and a group without members does not exist.
 //! Everything that heartbeats can grow has a limit. Heartbeats write to it; pulls and sends read it.
 
-mod repeats;
-
-pub(super) use self::repeats::LastHeartbeat;
 use super::consumers::{ConsumerGroup, ConsumerSettings};
 use super::copied::CopiedGroups;
 use super::departed::{DepartedGroup, DepartedGroups};
@@ -107,7 +104,6 @@ struct Memberships {
     producers: HashSet<Box<str>>,
     /// For each group the bytes of the subscriptions in its last heartbeat.
     consumers: HashMap<Box<str>, usize>,
-    last: Option<Arc<LastHeartbeat>>,
 }
 
 impl Memberships {
@@ -264,10 +260,6 @@ impl<C: Clone> ClientRegistry<C> {
         subscriptions: &[SubscriptionData],
         now: Instant,
     ) {
-        // The member may have reported other filters than those of its last heartbeat.
-        if let Some(memberships) = self.connections.get_mut(&connection_id) {
-            memberships.last = None;
-        }
         let subscriptions = compared(group, subscriptions);
         let subscriptions = if self.has_room_for_filters(&subscriptions) { &subscriptions[..] } else { &[] };
         let Some(ConsumerGroup { members, own, .. }) = self.consumers.get_mut(group) else { return };

@@ -39,38 +39,6 @@ fn registry() -> ClientRegistry<u64> {
 }
 
 #[test]
-fn a_repeated_heartbeat_renews_its_client_in_all_of_its_groups() {
-    use protocol::body::{ConsumerData, HeartbeatData, ProducerData};
-    let (now, minute) = (Instant::now(), Duration::from_secs(60));
-    let (mut registry, subscriptions) = (registry(), vec![subscribe("T", "*", 1)]);
-    registry.register_consumer("G", PUSH, subscriptions.clone(), &client(1, now));
-    registry.describe("G", 1, &subscriptions, now);
-    registry.register_producer("P", &client(1, now));
-    let consumer = ConsumerData {
-        group_name: "G".into(),
-        consume_type: PUSH.consume_type,
-        message_model: PUSH.message_model,
-        subscription_data_set: subscriptions,
-        ..ConsumerData::default()
-    };
-    let data = HeartbeatData {
-        consumer_data_set: vec![consumer],
-        producer_data_set: vec![ProducerData { group_name: "P".into() }],
-        ..HeartbeatData::default()
-    };
-    registry.keep_heartbeat(1, LastHeartbeat { sender_hash: 0, body_hash: 0, data: data.clone() });
-    assert!(registry.last_heartbeat(1).is_some() && registry.last_heartbeat(2).is_none());
-    assert!(registry.renew(1, &data, (now + minute, 0)));
-    assert!(registry.expire(now + 2 * minute, minute).connections.is_empty());
-
-    let broadcasting = ConsumerSettings { message_model: MessageModel::Broadcasting, ..PUSH };
-    registry.register_consumer("G", broadcasting, vec![subscribe("T", "*", 1)], &client(2, now));
-    assert!(!registry.renew(1, &data, (now + minute, 0)), "the group has other settings");
-    registry.closed(1, now);
-    assert!(registry.last_heartbeat(1).is_none());
-}
-
-#[test]
 fn a_new_member_or_another_topic_changes_the_group_and_a_repeated_heartbeat_does_not() {
     let now = Instant::now();
     let mut registry = registry();

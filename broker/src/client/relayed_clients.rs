@@ -158,7 +158,7 @@ impl RelayedClients {
             let (language, version) = (request.command.language, request.command.version);
             let user = Arc::clone(&client.key.0);
             let namespace = namespace_of(&request.command).into();
-            self.clients.register(Sender { channel: client, user, namespace, language, version }, &data)?;
+            self.clients.register(Sender { channel: client, user, namespace, language, version }, data)?;
         }
         own.into_iter().for_each(|(group, filters)| self.clients.describe(&group, number, &filters));
         Ok(has_reconnected)
