@@ -27,11 +27,13 @@ pub fn store_config(config: &Config) -> StoreConfig {
         retention: retention(config),
         clean_interval: keys.clean_interval.duration(),
         queue_files_open_max: queue_files(config.open_files()),
+        // `open_files` has raised the limit that the budget depends on.
+        descriptor_budget: net::descriptor_budget(),
         ..StoreConfig::new(config.root_dir())
     }
 }
 
-/// The most files of consume queues that may stay open: clients get at most half of the descriptors, and the log needs some.
+/// The most files of consume queues that may stay open. Most descriptors are left to the clients.
 fn queue_files(open_files: u64) -> usize {
     const WANTED: u64 = 4_096;
     WANTED.min(open_files / 8) as usize

@@ -203,6 +203,10 @@ pub trait DiskFile: Send + Sync + Debug {
     fn release(&self, _bytes: u64) -> io::Result<Released> {
         Ok(Released::All)
     }
+    /// The file descriptor, if the operating system has opened the file.
+    fn descriptor(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// What [`DiskFile::release`] has given back.

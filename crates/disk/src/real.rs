@@ -5,6 +5,7 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -258,6 +259,10 @@ impl RealFile {
 }
 
 impl DiskFile for RealFile {
+    fn descriptor(&self) -> Option<u64> {
+        Some(self.file.as_raw_fd().unsigned_abs().into())
+    }
+
     fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, position)?;
         self.written.fetch_max(position + bytes.len() as u64, Relaxed);

@@ -133,15 +133,28 @@ impl Places {
     fn takes_reserve(&self, stream: &Stream) -> bool {
         let Some(socket) = stream.socket() else { return false };
         let connections = self.count - self.free.available_permits();
-        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        is_reserved(socket.as_raw_fd().unsigned_abs().into(), limit, connections as u64)
+        is_reserved(socket.as_raw_fd().unsigned_abs().into(), open_files_limit(), connections as u64)
     }
+}
+
+/// The number of descriptors that all connections and cached files of the process share. Higher descriptors are the reserve.
+pub fn descriptor_budget() -> u64 {
+    let limit = open_files_limit();
+    limit - reserve_of(limit)
+}
+
+fn open_files_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+fn reserve_of(limit: u64) -> u64 {
+    RESERVE_MAX.min(limit / 4)
 }
 
 /// Whether a port with so many connections must give this descriptor back. The kernel hands out the lowest free number, so all
 /// below it are in use.
 fn is_reserved(descriptor: u64, limit: u64, connections: u64) -> bool {
-    let reserve = RESERVE_MAX.min(limit / 4);
+    let reserve = reserve_of(limit);
     descriptor >= limit - reserve && connections >= reserve / RESERVE_PART
 }
 

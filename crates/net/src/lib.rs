@@ -15,7 +15,7 @@ mod proxy;
 mod stream;
 mod tls;
 
-pub use acceptor::{Accepted, Acceptor, Place};
+pub use acceptor::{Accepted, Acceptor, Place, descriptor_budget};
 pub use audience::{Audience, Ends, OtherMachine};
 pub use begun::{Begun, is_http1, is_http2};
 pub use environment::{Environment, OPEN_VARIABLE, advice_to_open};

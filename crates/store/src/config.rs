@@ -95,6 +95,9 @@ pub struct StoreConfig {
     pub index_run_max: usize,
     /// Open files of consume queues, 512.
     pub queue_files_open_max: usize,
+    /// The descriptors that those files share with the connections of the process, unlimited. A file with a higher descriptor is
+    /// closed after each use.
+    pub descriptor_budget: u64,
     /// `messageDelayLevel`: the delay of level 1, 2, ….
     pub delay_levels: Vec<Duration>,
     /// The limits of one read.
@@ -129,6 +132,7 @@ impl StoreConfig {
             light_enabled: false,
             index_run_max: 1 << 19,
             queue_files_open_max: 512,
+            descriptor_budget: u64::MAX,
             delay_levels: parse_delay_levels(DELAY_LEVELS).unwrap_or_default(),
             read: ReadLimits::default(),
             retention: RetentionConfig::default(),

@@ -222,7 +222,7 @@ mod tests {
         ) {
             let mut queues = Vec::new();
             for (queue_id, sizes) in (0..).zip(&sizes) {
-                let (disk, open_files) = (Arc::new(MemDisk::new()), Arc::new(OpenFiles::new(1)));
+                let (disk, open_files) = (Arc::new(MemDisk::new()), Arc::new(OpenFiles::new(1, u64::MAX)));
                 let queue = ConsumeQueue::new(disk, "/T/0".into(), 400, open_files, Arc::from("T"), queue_id);
                 for (offset, (gap, bytes, tags_code)) in (0..).zip(sizes.iter().copied()) {
                     let unit = ConsumeQueueUnit { physical_offset: queue.log_end() + gap, bytes, tags_code };

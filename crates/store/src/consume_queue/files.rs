@@ -450,7 +450,7 @@ impl QueueFiles {
             return Ok(file.clone());
         }
         let file = self.open(start, OpenHow::Write)?;
-        if state.handle.is_some() || self.open_files.try_take() {
+        if state.handle.is_some() || self.open_files.try_take(&*file) {
             state.handle = Some((start, file.clone()));
         }
         Ok(file)
@@ -505,7 +505,7 @@ mod tests {
     const LOG_END: u64 = 10_000;
 
     fn queue(disk: &MemDisk) -> ConsumeQueue {
-        let open_files = Arc::new(OpenFiles::new(8));
+        let open_files = Arc::new(OpenFiles::new(8, u64::MAX));
         let disk = Arc::new(disk.clone());
         ConsumeQueue::new(disk, "/T/0".into(), FILE_UNITS * UNIT_BYTES, open_files, Arc::from("T"), 0)
     }
@@ -513,6 +513,22 @@ mod tests {
     fn extend(queue: &ConsumeQueue, offset: u64) {
         let unit = ConsumeQueueUnit { physical_offset: offset * 100, bytes: 100, tags_code: 0 };
         queue.extend(offset, unit, Continuity::Restored).unwrap();
+    }
+
+    #[test]
+    fn a_file_stays_open_only_within_the_budget_of_descriptors() {
+        for (descriptor_budget, stays_open) in [(u64::MAX, true), (0, false)] {
+            let directory = tempfile::tempdir().unwrap();
+            let open_files = Arc::new(OpenFiles::new(1, descriptor_budget));
+            let (disk, path) = (Arc::new(disk::RealDisk), directory.path().join("T/0"));
+            let file_bytes = FILE_UNITS * UNIT_BYTES;
+            let queue = ConsumeQueue::new(disk, path, file_bytes, Arc::clone(&open_files), Arc::from("T"), 0);
+            extend(&queue, 0);
+            queue.write_out().unwrap();
+            queue.sync().unwrap();
+            assert_eq!(queue.unit(0).unwrap().map(|unit| unit.bytes), Some(100));
+            assert_eq!(open_files.is_exhausted(), stays_open);
+        }
     }
 
     #[test]

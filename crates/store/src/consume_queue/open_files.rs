@@ -2,16 +2,20 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use disk::DiskFile;
+
 /// Counts the open files of consume queues, up to a limit.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
     open: AtomicUsize,
     max: usize,
+    /// See [`StoreConfig::descriptor_budget`](crate::StoreConfig::descriptor_budget).
+    descriptor_budget: u64,
 }
 
 impl OpenFiles {
-    pub(crate) fn new(max: usize) -> Self {
-        Self { open: AtomicUsize::new(0), max }
+    pub(crate) fn new(max: usize, descriptor_budget: u64) -> Self {
+        Self { open: AtomicUsize::new(0), max, descriptor_budget }
     }
 
     /// Whether no more files may stay open.
@@ -19,7 +23,12 @@ impl OpenFiles {
         self.open.load(Ordering::Relaxed) >= self.max
     }
 
-    pub(super) fn try_take(&self) -> bool {
+    /// Counts a file as open, if it may stay open.
+    pub(super) fn try_take(&self, file: &dyn DiskFile) -> bool {
+        // The kernel hands out the lowest free descriptor, so a high one means that the whole budget is in use.
+        if file.descriptor().is_some_and(|descriptor| descriptor >= self.descriptor_budget) {
+            return false;
+        }
         self.open
             .try_update(Ordering::Relaxed, Ordering::Relaxed, |open| (open < self.max).then_some(open + 1))
             .is_ok()

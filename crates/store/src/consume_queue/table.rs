@@ -92,7 +92,7 @@ impl QueueTable {
             disk,
             directory: config.root.join("consumequeue"),
             file_bytes: config.queue_file_bytes,
-            open_files: Arc::new(OpenFiles::new(config.queue_files_open_max)),
+            open_files: Arc::new(OpenFiles::new(config.queue_files_open_max, config.descriptor_budget)),
             topics: RwLock::default(),
             doomed: Mutex::default(),
             removed: Condvar::new(),

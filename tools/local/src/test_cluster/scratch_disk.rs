@@ -84,6 +84,10 @@ impl Disk for ScratchDisk {
 struct ScratchFile(Arc<dyn DiskFile>);
 
 impl DiskFile for ScratchFile {
+    fn descriptor(&self) -> Option<u64> {
+        self.0.descriptor()
+    }
+
     fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.write_at(position, bytes)
     }
