@@ -125,8 +125,9 @@ pub fn permission(code: RequestCode) -> Permission {
         | Code::ConsumeMessageDirectly => Fields(&[CONSUMER_GROUP, TOPIC], CONSUME),
         Code::QueryMessage => Fields(&[TOPIC], Actions::of(&[Sub, Get])),
         Code::ViewMessageById => Fields(&[TOPIC], Actions::of(&[Sub, Get])),
-        Code::SearchOffsetByTimestamp | Code::GetMaxOffset | Code::GetMinOffset | Code::GetEarliestMsgStoreTime
-        | Code::CheckRocksdbCqWriteProgress => Fields(&[TOPIC], READ),
+        // A consumer needs these for its initial offset. RocketMQ 5.5.1 allows Sub for the first two, and a pull reveals the third.
+        Code::SearchOffsetByTimestamp | Code::GetMaxOffset | Code::GetMinOffset => Fields(&[TOPIC], Actions::of(&[Sub, Get])),
+        Code::GetEarliestMsgStoreTime | Code::CheckRocksdbCqWriteProgress => Fields(&[TOPIC], READ),
 
         // clients
         Code::HeartBeat | Code::RelayHeartbeat => Heartbeat,

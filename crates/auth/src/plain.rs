@@ -97,7 +97,14 @@ impl Account {
             let access_key = self.config.access_key.clone();
             return Err(AuthError::NotAdmin { code: request.code, access_key });
         }
-        if self.is_unlimited() {
+        // RocketMQ 4 needs no right for these, so an account without `SUB` may send them too.
+        let is_offset_query = matches!(
+            request.request_code(),
+            Some(
+                RequestCode::GetMaxOffset | RequestCode::GetMinOffset | RequestCode::SearchOffsetByTimestamp
+            )
+        );
+        if self.is_unlimited() || is_offset_query {
             return Ok(());
         }
         list.iter().try_for_each(|requested| self.check_right(requested))

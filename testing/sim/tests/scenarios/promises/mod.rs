@@ -9,3 +9,4 @@ mod new_consumer_group;
 mod overload;
 mod parked_transactions;
 mod reset_offsets;
+mod users;

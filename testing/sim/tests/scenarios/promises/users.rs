@@ -1,0 +1,41 @@
+//! `docs/deploy/users.md`
+
+use protocol::body::{AclInfo, Body, PolicyEntryInfo, PolicyInfo, UserInfo};
+use protocol::{RemotingCommand, RequestCode, Secret};
+
+use crate::stage::*;
+
+everywhere!(sub_is_enough_to_start_on_an_old_topic);
+
+/// Creates the user `shop` with the password `secret`. It has only `Sub`, on `Orders` and `billing`.
+async fn create_subscriber(site: &Site) {
+    let user = UserInfo {
+        username: "shop".to_owned(),
+        user_type: Some("Normal".to_owned()),
+        password: Some(Secret::new("secret")),
+        ..UserInfo::default()
+    };
+    let request = RemotingCommand::request(RequestCode::AuthCreateUser).with_ext("username", "shop");
+    site.ask(request.with_body(user.encode())).await;
+
+    let rule = |resource: String| PolicyEntryInfo {
+        actions: vec!["Sub".to_owned()],
+        decision: Some("Allow".to_owned()),
+        resource: Some(resource),
+        source_ips: None,
+    };
+    let entries = vec![rule(format!("Topic:{ORDERS}")), rule(format!("Group:{BILLING}"))];
+    let policies = vec![PolicyInfo { entries, policy_type: None }];
+    let acl = AclInfo { policies, subject: Some("User:shop".to_owned()) };
+    site.ask(RemotingCommand::request(RequestCode::AuthCreateAcl).with_body(acl.encode())).await;
+    pass(1).await;
+}
+
+async fn sub_is_enough_to_start_on_an_old_topic(cell: Cell) {
+    let site = cell.start_with(&Site::USERS).await;
+    site.age_orders().await;
+    create_subscriber(&site).await;
+    site.consume(Consumer { user: Some(("shop", "secret")), ..Consumer::ALL }).await;
+    site.send("one two").await;
+    site.expect(BILLING, "one two").await;
+}
