@@ -22,7 +22,6 @@ use super::route::accepted_types;
 use super::send_properties::{Checked, Limits, check};
 use super::status::{Outcome, common_status, header_of, refused};
 use super::transaction_id::TransactionId;
-use crate::config::Config;
 use crate::message::ClientHash;
 use crate::request::RECORD_BYTES_MAX;
 
@@ -126,7 +125,7 @@ fn command_of<'r>(
     let limits = Limits {
         now_ms: client.shared.parts.runtime.unix_ms(),
         body_bytes_max: config.store.max_message_size.0.min(RECORD_BYTES_MAX as u64),
-        delay_max_ms: delay_max_ms(&config),
+        delay_max_ms: i64::try_from(config.broker.grpc_delay_max.0).ok().filter(|ms| *ms > 0),
     };
     let Checked { properties, sys_flag, kind } = check(topic.name(), message, limits)?;
     let accepted = accepted_types(topic.message_type(), &config);
@@ -175,15 +174,6 @@ fn command_of<'r>(
     let command =
         RemotingCommand { ext_fields, body, ..RemotingCommand::request(RequestCode::SendMessageV2) };
     Ok((command, broker, kind))
-}
-
-/// How far ahead a delivery time may be: the proxy of RocketMQ has a limit of its own.
-fn delay_max_ms(config: &Config) -> i64 {
-    let of_store = i64::from(config.store.timer_delay_max_secs) * 1000;
-    i64::try_from(config.broker.grpc_delay_max.0)
-        .ok()
-        .filter(|ms| *ms > 0)
-        .map_or(of_store, |ms| ms.min(of_store))
 }
 
 /// The entry for the successful answer to a send. Most answers have no field but the offset.

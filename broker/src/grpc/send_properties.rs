@@ -24,7 +24,8 @@ const RECOVERY_MAX_MS: i64 = 3_600_000;
 pub(super) struct Limits {
     pub(super) now_ms: i64,
     pub(super) body_bytes_max: u64,
-    pub(super) delay_max_ms: i64,
+    /// `maxDelayTimeMills`, if it is set. The broker checks `timerMaxDelaySec`, which an endpoint in another process does not know.
+    pub(super) delay_max_ms: Option<i64>,
 }
 
 /// What the store needs of a checked message.
@@ -95,11 +96,14 @@ pub(super) fn check(topic: &str, message: &Message, limits: Limits) -> Outcome<C
     }
     if let Some(time) = system.delivery_timestamp {
         let delay_ms = time.ms().saturating_sub(limits.now_ms);
-        if delay_ms > limits.delay_max_ms {
-            let max = limits.delay_max_ms / 1000;
+        if let Some(max_ms) = limits.delay_max_ms
+            && delay_ms > max_ms
+        {
             return refused(
                 Code::IllegalDeliveryTime,
-                format!("the delivery time is more than {max} s ahead"),
+                format!(
+                    "the delivery time is {delay_ms} ms ahead, at most {max_ms} are allowed (maxDelayTimeMills)"
+                ),
             );
         }
         add(names::TIMER_DELIVER_MS, &time.ms().to_string());
@@ -177,7 +181,7 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { now_ms: 1_000_000, body_bytes_max: 10, delay_max_ms: 60_000 };
+    const LIMITS: Limits = Limits { now_ms: 1_000_000, body_bytes_max: 10, delay_max_ms: Some(60_000) };
 
     fn message(change: impl FnOnce(&mut Message, &mut SystemProperties)) -> Message {
         let mut message = Message { body: "abc".into(), ..Message::default() };

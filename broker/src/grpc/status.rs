@@ -53,6 +53,7 @@ pub(super) fn status_of_answer(answer: &RemotingCommand) -> Status {
     let code = match Cause::of_response(answer) {
         Some(Cause::Unauthenticated) => Code::Unauthorized,
         Some(Cause::Forbidden) => Code::Forbidden,
+        Some(Cause::DelayTooLong) => Code::IllegalDeliveryTime,
         Some(Cause::NoSuchMessage | Cause::InvalidName) | None => {
             answer.response_code().map_or(Code::InternalServerError, code_of)
         }

@@ -4,7 +4,7 @@
 use auth::AuthError;
 use protocol::RemotingCommand;
 
-use crate::error::BrokerError;
+use crate::error::{BrokerError, TimerReason};
 
 const FIELD: &str = "refusalCause";
 
@@ -19,10 +19,13 @@ pub(crate) enum Cause {
     NoSuchMessage,
     /// The request needs a topic or group whose name is invalid.
     InvalidName,
+    /// The delivery time is further ahead than the broker allows.
+    DelayTooLong,
 }
 
 impl Cause {
-    const ALL: [Self; 4] = [Self::Unauthenticated, Self::Forbidden, Self::NoSuchMessage, Self::InvalidName];
+    const ALL: [Self; 5] =
+        [Self::Unauthenticated, Self::Forbidden, Self::NoSuchMessage, Self::InvalidName, Self::DelayTooLong];
 
     /// The cause that a response names.
     pub(crate) fn of_response(response: &RemotingCommand) -> Option<Self> {
@@ -52,6 +55,7 @@ impl Cause {
                 Some(Self::NoSuchMessage)
             }
             BrokerError::Name(_) => Some(Self::InvalidName),
+            BrokerError::TimerIllegal { reason: TimerReason::TooLate { .. } } => Some(Self::DelayTooLong),
             _ => None,
         }
     }
@@ -62,6 +66,7 @@ impl Cause {
             Self::Forbidden => "forbidden",
             Self::NoSuchMessage => "noSuchMessage",
             Self::InvalidName => "invalidName",
+            Self::DelayTooLong => "delayTooLong",
         }
     }
 }

@@ -86,7 +86,7 @@ daemon::settings! {
         /// Whether a message sent over gRPC must match the message.type attribute of its topic.
         check_message_type: bool = true, "enableTopicMessageTypeCheck", live;
         /// Maximum delay of a scheduled message sent over gRPC, in milliseconds. If 0, only timerMaxDelaySec applies.
-        grpc_delay_max: Millis = Millis(86_400_000), "maxDelayTimeMills" in 0..=366 * 86_400_000, live;
+        grpc_delay_max: Millis = Millis(0), "maxDelayTimeMills" in 0..=366 * 86_400_000, live;
         /// Whether a higher value means a higher message priority. If false, 0 is the highest priority.
         is_priority_ascending: bool = true, "priorityOrderAsc", live;
         /// Message type that topics without a message.type attribute accept over gRPC: `NORMAL` as in RocketMQ 5, or

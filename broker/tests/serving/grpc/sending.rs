@@ -5,7 +5,7 @@ use protocol::header::PullMessageRequestHeader;
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 
-use super::cluster::{PROXY, cluster, proxy};
+use super::cluster::{NAMESRV, PROXY, cluster, name_server, proxy};
 use super::support::{BEGIN_MS, Caller, Duration_, World, bodies, code, followers, message, pass};
 use crate::support::stop;
 
@@ -187,20 +187,32 @@ async fn a_group_may_leave_room_for_less_urgent_messages_and_a_broker_may_count_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delivery_time_is_at_most_a_day_ahead_unless_a_key_allows_more() {
+async fn a_delivery_time_is_refused_with_the_name_of_the_setting_that_limits_it() {
     const HOUR_MS: i64 = 3_600_000;
-    for (keys, hours_max) in
-        [(&[][..], 24), (&[("maxDelayTimeMills", "0")], 72), (&[("timerMaxDelaySec", "7200")], 2)]
-    {
+    for (key, value, hours_max) in [
+        ("timerMaxDelaySec", "7200", 2),
+        ("timerMaxDelaySec", "2592000", 720),
+        ("maxDelayTimeMills", "86400000", 24),
+    ] {
         let world = World::new();
-        let broker = world.start(1, keys).await;
+        let _names = name_server(&world);
+        let broker = world.start(1, &[NAMESRV, (key, value)]).await;
         world.create_topic(1, "Later", "DELAY", 1).await;
-        let client = world.client(1, "p").await;
-        for (hours, expected) in [(hours_max, Code::Ok), (hours_max + 1, Code::IllegalDeliveryTime)] {
-            let due = Timestamp::from_ms(world.runtime.unix_ms() + hours * HOUR_MS);
-            let sent =
-                client.try_send(message("Later", "x", |system| system.delivery_timestamp = Some(due))).await;
-            assert_eq!(code(&sent.status), expected, "{hours} h with {keys:?}");
+        // The proxy does not know the broker's `timerMaxDelaySec`.
+        let of_proxy = Vec::from_iter((key == "maxDelayTimeMills").then_some((key, value)));
+        let _proxy = proxy(&world, &of_proxy);
+        for endpoint in [1, PROXY] {
+            let client = world.client(endpoint, "p").await;
+            let due_in = |hours: i64| {
+                let due = Timestamp::from_ms(world.runtime.unix_ms() + hours * HOUR_MS);
+                message("Later", &format!("{endpoint}-{hours}"), |system| {
+                    system.delivery_timestamp = Some(due)
+                })
+            };
+            client.send(due_in(hours_max)).await;
+            let refused = client.try_send(due_in(hours_max + 1)).await;
+            assert_eq!(code(&refused.status), Code::IllegalDeliveryTime, "{key}={value} at {endpoint}");
+            assert!(refused.status.unwrap().message.contains(key), "{key}={value} at {endpoint}");
         }
         stop(broker).await;
     }

@@ -14,6 +14,7 @@ everywhere!(
     ordered_keys_stay_in_their_queues_while_a_broker_name_is_down,
     a_failing_message_is_retried_and_then_a_dead_letter,
     delayed_messages_arrive_in_time_unless_they_are_recalled,
+    one_setting_raises_the_longest_delay,
     a_silent_sender_is_asked_after_six_seconds_and_then_every_thirty,
     undecided_transactions_do_not_delay_the_checks_of_others,
     another_producer_decides_when_the_sender_is_gone,
@@ -90,7 +91,7 @@ async fn delayed_messages_arrive_in_time_unless_they_are_recalled(cell: Cell) {
     assert_eq!(Vec::from_iter(got.iter().map(|one| (one.at - sent_at).as_secs())), [5, 10]);
     site.producer().recall(&timer).await.expect_err("it is too late");
 
-    let longest = Duration::from_hours(if cell.protocol == Protocol::Grpc { 24 } else { 72 });
+    let longest = Duration::from_hours(72);
     site.send_due_in("longest", longest.as_secs() as i64 - 1).await;
     let too_late =
         Letter { due_ms: Some(site.now_ms() + longest.as_millis() as i64 + 60_000), ..Letter::new("x") };
@@ -98,6 +99,19 @@ async fn delayed_messages_arrive_in_time_unless_they_are_recalled(cell: Cell) {
     site.skip(longest - Duration::from_secs(10));
     site.expect(BILLING, "").await;
     site.expect(BILLING, "longest").await;
+}
+
+async fn one_setting_raises_the_longest_delay(cell: Cell) {
+    const DAY: i64 = 24 * 60 * 60;
+    let site = cell.start().await;
+    site.consume(Consumer::ALL).await;
+    site.set("timerMaxDelaySec", &(8 * DAY).to_string()).await;
+    site.send_due_in("week", 7 * DAY).await;
+    let too_late = Letter { due_ms: Some(site.now_ms() + 9 * DAY * 1_000), ..Letter::new("x") };
+    let refusal = site.producer().try_send(too_late).await.expect_err("it is too far ahead");
+    assert!(refusal.contains("timerMaxDelaySec"), "{refusal}");
+    site.skip(Duration::from_hours(7 * 24));
+    site.expect(BILLING, "week").await;
 }
 
 async fn a_silent_sender_is_asked_after_six_seconds_and_then_every_thirty(cell: Cell) {
