@@ -53,7 +53,9 @@ fn pop(popper: &Arc<Popper>, request: Request, reply: Reply) {
             {
                 return reply.answer(Err(error));
             }
-            note_filter(popper, &request, &header);
+            if header.max_msg_nums > 0 {
+                note_filter(popper, &request, &header);
+            }
             let begin = Begin::of(header.init_mode);
             let receive = header.held_by.as_deref().and_then(|client| {
                 let names = (header.consumer_group.as_str(), header.topic.as_str(), client);
@@ -71,7 +73,7 @@ fn pop(popper: &Arc<Popper>, request: Request, reply: Reply) {
     }
 }
 
-/// A pop shows that its filter is in use, whatever the broker knows of its connection.
+/// A pop or a notification shows that its filter is in use, whatever the broker knows of its connection.
 fn note_filter(popper: &Popper, request: &Request, header: &PopMessageRequestHeader) {
     let data = || SubscriptionData {
         topic: header.topic.to_string(),
@@ -79,7 +81,7 @@ fn note_filter(popper: &Popper, request: &Request, header: &PopMessageRequestHea
         expression_type: header.exp_type.as_deref().map(str::to_owned),
         ..SubscriptionData::default()
     };
-    if header.max_msg_nums > 0 && popper.parts.topics.get(&header.topic).is_some() {
+    if popper.parts.topics.get(&header.topic).is_some() {
         let client = request.command.ext_fields.get(relay::CLIENT);
         popper.parts.clients.note_receive(&header.consumer_group, client, data);
     }
@@ -126,6 +128,16 @@ fn notify(popper: &Arc<Popper>, request: Request, reply: Reply) {
         attempt_id: header.attempt_id,
         ..PopMessageRequestHeader::default()
     };
+    // A consumer that is too busy to pop keeps its filter in force this way. Source of the fields: RocketMQ 5.5.1
+    // `NotificationRequestHeader`.
+    let field = |name| request.command.ext_fields.get(name).map(Into::into);
+    if let Some(exp) = field("exp")
+        && popper.parts.clients.check_namespace(&asked.consumer_group, &request.command).is_ok()
+    {
+        let filtered =
+            PopMessageRequestHeader { exp: Some(exp), exp_type: field("expType"), ..asked.clone() };
+        note_filter(popper, &request, &filtered);
+    }
     popper.pop(asked, Begin::First, responder(request, reply, answer_notification));
 }
 

@@ -41,7 +41,8 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// A consumer that receives messages and acknowledges each of them: the `SimpleConsumer` of RocketMQ's 5.x clients.
 ///
 /// Any number of them share the queues of a topic, without a rebalance. There is nothing to stop: drop it, and what it has not
-/// acknowledged is delivered again after the invisible time.
+/// acknowledged is delivered again after the invisible time. Until a minute after it is dropped, members with another filter do not
+/// skip the messages that it wants.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -64,6 +65,8 @@ pub struct PopConsumer {
     tasks: JoinSet<(String, Event)>,
     is_popping: bool,
     ready: Ready,
+    /// Runs [`Source::renew_filter`] until the consumer is dropped.
+    _filter_renewal: JoinSet<()>,
 }
 
 #[derive(Debug, Default)]
@@ -95,14 +98,19 @@ impl PopConsumer {
         topic::validate_group(&config.group).map_err(ClientError::from)?;
         let subscription = subscription::parse(&config.topic, &config.expression, core.runtime.unix_ms())?;
         subscription::check(&core, &config.group, &subscription).await?;
+        let attempts = UniqueKeys::new(core.ip, &core.runtime);
+        let source = Arc::new(Source { core, config, subscription, acknowledged: Notify::new() });
+        let mut filter_renewal = JoinSet::new();
+        filter_renewal.spawn(Arc::clone(&source).renew_filter());
         Ok(Self {
-            attempts: UniqueKeys::new(core.ip, &core.runtime),
-            source: Arc::new(Source { core, config, subscription, acknowledged: Notify::new() }),
+            attempts,
+            source,
             brokers: BTreeMap::new(),
             due: VecDeque::new(),
             tasks: JoinSet::new(),
             is_popping: false,
             ready: Ready::default(),
+            _filter_renewal: filter_renewal,
         })
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use protocol::body::SubscriptionData;
 use protocol::header::{
     NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader, PopMessageResponseHeader,
@@ -27,6 +28,8 @@ const ALL_QUEUES: i32 = -1;
 const BORN_AT_ARRIVAL: i64 = 0;
 /// The pause after a broker has said that it can hold no more requests.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
+/// How often a consumer renews its filter. A broker counts a filter for a minute after the last request with it.
+const FILTER_RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What a consumer, its tasks and its messages share.
 #[derive(Debug)]
@@ -104,6 +107,35 @@ impl Source {
 
     /// Waits until the broker may have messages, at most for `hold`. Takes none.
     pub(super) async fn watch(&self, broker: &str, hold: Duration, attempt: &str) -> Result<(), ClientError> {
+        let answer = self.ask(broker, self.notification(hold, Some(attempt)), hold).await?;
+        if answer.header::<NotificationResponseHeader>().is_ok_and(|header| header.polling_full) {
+            tokio::time::sleep(FULL_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Keeps the filter in force at every broker name while the application is busy and does not pop. Otherwise members with
+    /// another filter would skip the messages that only this one wants.
+    ///
+    /// A heartbeat would also make the client a member in the rebalance of the group's pull consumers, and it can name only one
+    /// filter for each group and topic.
+    pub(super) async fn renew_filter(self: Arc<Self>) {
+        let mut request =
+            self.notification(Duration::ZERO, None).with_ext("exp", &self.subscription.sub_string);
+        if let Some(expression_type) = &self.subscription.expression_type {
+            request.ext_fields.insert("expType", expression_type);
+        }
+        loop {
+            tokio::time::sleep(FILTER_RENEWAL_INTERVAL).await;
+            // `receive` reports a missing route, and a broker that refuses the consumer.
+            let Ok(route) = self.core.routes.existing(&self.config.topic).await else { continue };
+            let brokers = BTreeSet::from_iter(route.readable.iter().map(|queue| &queue.broker_name));
+            join_all(brokers.into_iter().map(|broker| self.ask(broker, request.clone(), Duration::ZERO)))
+                .await;
+        }
+    }
+
+    fn notification(&self, hold: Duration, attempt: Option<&str>) -> RemotingCommand {
         let config = &self.config;
         let header = NotificationRequestHeader {
             consumer_group: config.group.as_str().into(),
@@ -112,14 +144,9 @@ impl Source {
             poll_time: millis(hold),
             born_time: BORN_AT_ARRIVAL,
             order: config.is_ordered,
-            attempt_id: config.is_ordered.then(|| attempt.into()),
+            attempt_id: attempt.filter(|_| config.is_ordered).map(Into::into),
         };
-        let answer =
-            self.ask(broker, RemotingCommand::request_with(RequestCode::Notification, &header), hold).await?;
-        if answer.header::<NotificationResponseHeader>().is_ok_and(|header| header.polling_full) {
-            tokio::time::sleep(FULL_PAUSE).await;
-        }
-        Ok(())
+        RemotingCommand::request_with(RequestCode::Notification, &header)
     }
 
     async fn ask(

@@ -9,6 +9,7 @@ everywhere!(
     a_deployment_that_widens_a_condition_skips_nothing,
     the_wait_holds_through_restarts_and_failovers,
     a_limit_ends_the_wait_and_a_reset_brings_the_skipped_messages_back,
+    the_filter_of_a_busy_member_counts,
     a_limit_of_zero_skips_at_once_until_it_is_taken_away,
     a_group_skips_a_tag_while_no_member_wants_it_and_that_is_reported,
     the_filter_of_a_killed_consumer_counts_for_a_minute,
@@ -89,6 +90,22 @@ async fn a_limit_ends_the_wait_and_a_reset_brings_the_skipped_messages_back(cell
     old.stop().await;
     site.reset(BILLING, ORDERS, skipped_since).await;
     site.expect_with_duplicates(BILLING, "refunded-1 paid-1").await;
+}
+
+async fn the_filter_of_a_busy_member_counts(cell: Cell) {
+    let mut site = cell.start().await;
+    site.create_topic(ORDERS, 1).await;
+    site.consume(Consumer { sends_heartbeats: false, ..CANARY }).await;
+    site.send("paid-0").await;
+    site.expect(BILLING, "paid-0").await;
+    site.consume(OLD).await;
+    pass(SAVED).await;
+    site.outage(Outage::KillLeader).await;
+    site.send("refunded-1").await;
+    // Longer than a filter counts after a pop, or after a failover.
+    pass(90).await;
+    site.consume(NEW).await;
+    site.expect_with_duplicates(BILLING, "refunded-1").await;
 }
 
 async fn a_limit_of_zero_skips_at_once_until_it_is_taken_away(cell: Cell) {

@@ -47,6 +47,8 @@ pub struct Consumer {
     pub is_ordered: bool,
     /// Only pull consumers can broadcast.
     pub broadcasts: bool,
+    /// Whether a POP consumer sends heartbeats and unregisters, as Java's does.
+    pub sends_heartbeats: bool,
     /// The number of retries before a message becomes a dead letter, unless it is the default.
     pub retries: Option<i32>,
     /// The user's name and password.
@@ -63,6 +65,7 @@ impl Consumer {
         filter: "*",
         is_ordered: false,
         broadcasts: false,
+        sends_heartbeats: true,
         retries: None,
         user: None,
         listener: |_, _| Reply::Done,
@@ -281,8 +284,11 @@ impl Member {
         RemotingCommand::request(RequestCode::HeartBeat).with_body(data.encode())
     }
 
-    /// Sends a request to every broker of the first topic that responds.
+    /// Sends a heartbeat or an unregistration to every broker of the first topic that responds.
     async fn tell_brokers(&self, client: &client::Client, request: RemotingCommand) {
+        if !self.consumer.sends_heartbeats {
+            return;
+        }
         let admin = client::Admin::new(client);
         let Ok(route) = admin.topic_route(self.consumer.topics[0]).await else { return };
         let addresses = route.broker_datas.iter().flat_map(|name| name.broker_addrs.values());
