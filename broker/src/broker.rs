@@ -300,11 +300,8 @@ impl Broker {
             }
             self.tasks.stop(TASKS_STOP).await;
             self.dispatch.refuse_parked();
-            let (workers, cold_reads) = (Arc::clone(&parts.workers), Arc::clone(&parts.cold_reads));
-            let stop_pools = move || {
-                workers.stop();
-                cold_reads.stop();
-            };
+            let pools = [&parts.workers, &parts.cold_reads, &parts.scans].map(Arc::clone);
+            let stop_pools = move || pools.iter().for_each(|pool| pool.stop());
             parts.runtime.blocking(stop_pools).await;
             Ok(parts.log.close().await?)
         })

@@ -3,6 +3,8 @@
 //! A request handler gets only the parts that it needs. Only code that concerns the broker as a whole has access to all of them:
 //! start and stop, administration, metrics, and the tests in this process.
 
+mod pools;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,10 +17,11 @@ use net::Network;
 use parking_lot::Mutex;
 use protocol::body::HARuntimeInfo;
 use raft_log::{BulkBudget, RaftLog};
-use runtime::{Pool, PoolLimits, Runtime};
+use runtime::{Pool, Runtime};
 use store::{Hooks, MessageStore, StoreError};
 use store_dir::StoreId;
 
+use self::pools::{SCAN_THREADS, WAITING_MAX, WORKER_THREADS, pool};
 use crate::auth::{
     AccountFiles, AuthFeature, AuthGuard, ConfiguredUsers, GuardParts, PolicyTable, UserTable,
 };
@@ -52,14 +55,6 @@ use crate::transaction::{Questions, TransactionFeature, TransactionTable, Transa
 
 /// The most locks of orderly consumers.
 const LOCKS_MAX: usize = 1_000_000;
-/// Threads for requests that may wait for a disk.
-const WORKER_THREADS: usize = 4;
-/// The most requests that wait for one of them.
-const WAITING_MAX: usize = 10_000;
-/// The most bytes of the requests that wait for a thread.
-const WAITING_BYTES_MAX: usize = 64 << 20;
-/// The fraction (1/4) of a queue that one connection may fill.
-const PART_OF_ONE: usize = 4;
 
 /// The parts of one broker.
 #[derive(Debug)]
@@ -154,6 +149,8 @@ pub struct BrokerParts {
     pub(crate) workers: Arc<Pool>,
     /// Threads for pulls that may wait for a disk, so that a slow disk delays nothing else.
     pub(crate) cold_reads: Arc<Pool>,
+    /// Threads for the requests of tools that read all waiting messages or many queues, so that they delay no consumer.
+    pub(crate) scans: Arc<Pool>,
     /// Changes topics.
     pub(crate) topic_writer: Arc<TopicWriter>,
     /// Changes consumer groups.
@@ -219,6 +216,7 @@ impl BrokerParts {
         let registration = Arc::new(RegistrationBarrier::new(&config.name_servers()));
         let workers = pool(&runtime, "worker", WORKER_THREADS, WAITING_MAX)?;
         let cold_reads = pool(&runtime, "cold-read", keys.cold_read_threads, keys.cold_reads_max)?;
+        let scans = pool(&runtime, "scan", SCAN_THREADS, WAITING_MAX)?;
         let delay_levels = config.delay_levels();
         let config = Arc::new(LiveConfig::new(config));
         let repeated_sends = Arc::new(RepeatedSendsFeature {
@@ -420,6 +418,7 @@ impl BrokerParts {
             registration,
             workers,
             cold_reads,
+            scans,
         }))
     }
 
@@ -477,20 +476,4 @@ impl BrokerParts {
     pub fn raft_log(&self) -> Option<Arc<RaftLog>> {
         self.log.replica().map(RaftReplica::raft_log)
     }
-}
-
-fn pool(
-    runtime: &Runtime,
-    name: &'static str,
-    threads: usize,
-    jobs_max: usize,
-) -> Result<Arc<Pool>, BrokerError> {
-    let limits = PoolLimits {
-        threads,
-        jobs_max,
-        jobs_of_owner_max: (jobs_max / PART_OF_ONE).max(1),
-        bytes_max: WAITING_BYTES_MAX,
-    };
-    let failed = |source| BrokerError::Threads { what: name, source: Arc::new(source) };
-    Ok(Arc::new(Pool::start(runtime, name, limits).map_err(failed)?))
 }

@@ -15,7 +15,7 @@ use protocol::header::{
 };
 
 use super::lite_lag::groups_by_parent;
-use super::usage::{self, Subject};
+use super::usage::{self, Subject, UsageRequests};
 use crate::log::LogError;
 use crate::parts::BrokerParts;
 use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success};
@@ -24,6 +24,7 @@ use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success
 pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
     use Access::{Change, Read};
     use RequestCode as Code;
+    let usage = UsageRequests { parts: Arc::clone(parts), scans: Arc::default() };
     vec![
         Row::new(Code::UpdateAndCreateSubscriptionGroup, Change, Run::waits(parts, update))
             .audited(header_and_body),
@@ -32,8 +33,8 @@ pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
         Row::new(Code::UpdateAndGetGroupForbidden, Change, Run::waits(parts, forbid)),
         Row::new(Code::GetAllSubscriptionGroupConfig, Read, Run::worker(parts, all)),
         Row::new(Code::GetSubscriptionGroupConfig, Read, Run::waits(parts, get)),
-        Row::new(Code::QueryTopicConsumeByWho, Read, Run::waits(parts, groups_of_topic)),
-        Row::new(Code::QueryTopicsByConsumer, Read, Run::waits(parts, topics_of_group)),
+        Row::new(Code::QueryTopicConsumeByWho, Read, Run::waits(&usage, groups_of_topic)),
+        Row::new(Code::QueryTopicsByConsumer, Read, Run::waits(&usage, topics_of_group)),
         Row::new(Code::QuerySubscriptionByConsumer, Read, Run::here(parts, subscription)).unfenced(),
     ]
 }
@@ -74,11 +75,12 @@ async fn get(parts: Arc<BrokerParts>, request: Request) -> Answer {
 }
 
 /// QUERY_TOPIC_CONSUME_BY_WHO: groups that are online or have offsets.
-async fn groups_of_topic(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn groups_of_topic(service: UsageRequests, request: Request) -> Answer {
     let header: QueryTopicConsumeByWhoRequestHeader = request.header()?;
     if request.command.ext_fields.contains(USAGE) {
-        return usage::respond(parts, &request, Subject::Topic(header.topic.into())).await;
+        return usage::respond(service, &request, Subject::Topic(header.topic.into())).await;
     }
+    let parts = service.parts;
     let there = Arc::clone(&parts);
     let list = move || {
         let mut group_list = there.clients.read().groups_consuming(&header.topic);
@@ -91,12 +93,12 @@ async fn groups_of_topic(parts: Arc<BrokerParts>, request: Request) -> Answer {
 }
 
 /// QUERY_TOPICS_BY_CONSUMER.
-async fn topics_of_group(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn topics_of_group(service: UsageRequests, request: Request) -> Answer {
     let header: QueryTopicsByConsumerRequestHeader = request.header()?;
     if request.command.ext_fields.contains(USAGE) {
-        return usage::respond(parts, &request, Subject::Group(header.group.into())).await;
+        return usage::respond(service, &request, Subject::Group(header.group.into())).await;
     }
-    let topics = parts.offsets.consumed_by(&header.group);
+    let topics = service.parts.offsets.consumed_by(&header.group);
     Ok(success().with_body(TopicList { topic_list: topics, broker_addr: None }.encode()))
 }
 

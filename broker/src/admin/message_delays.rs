@@ -73,7 +73,7 @@ async fn list(parts: Arc<BrokerParts>, request: Request) -> Answer {
         }
         Ok::<_, BrokerError>(search.listing)
     };
-    let listing = parts.cold_reads.run(request.caller.number(), 0, search).await;
+    let listing = parts.scans.run(request.caller.number(), 0, search).await;
     Ok(success().with_body(crate::state::encode(&listing.map_err(|_| LogError::Busy)??)))
 }
 

@@ -20,6 +20,7 @@ mod store_times;
 pub(crate) mod subscriber;
 mod topics;
 mod usage;
+mod waiting_scan;
 
 use std::sync::Arc;
 

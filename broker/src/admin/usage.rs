@@ -8,16 +8,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use diagnostics::{USAGE, Usage, UsageQuery};
+use diagnostics::{USAGE, USAGE_SCAN_ID, Usage, UsageQuery};
 use progress::QueuePosition;
-use protocol::message::MessageView;
-use protocol::{light, properties as names, topic};
+use protocol::{light, topic};
 use store::Boundary;
-use timer::Snapshot;
 
 use super::lite_lag;
-use super::message_delays::waiting_in_levels;
 use super::subscriber::{Subscriber, open_offsets};
+use super::waiting_scan::{ScanRequest, WaitingScans};
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::parts::BrokerParts;
@@ -25,8 +23,6 @@ use crate::request::{Answer, Request, read_in, success, unsigned};
 
 /// A tool waits 10 s for the response.
 const SEARCH_MAX: Duration = Duration::from_secs(8);
-/// So many open transactions are taken from their table at a time.
-const TRANSACTIONS_TOGETHER: usize = 10_000;
 
 /// What a request is about.
 #[derive(Debug, Clone)]
@@ -35,8 +31,16 @@ pub(super) enum Subject {
     Group(String),
 }
 
+/// What the requests with the field [`USAGE`] need.
+#[derive(Clone)]
+pub(super) struct UsageRequests {
+    pub(super) parts: Arc<BrokerParts>,
+    pub(super) scans: Arc<WaitingScans>,
+}
+
 /// Responds to a request with the field [`USAGE`].
-pub(super) async fn respond(parts: Arc<BrokerParts>, request: &Request, subject: Subject) -> Answer {
+pub(super) async fn respond(service: UsageRequests, request: &Request, subject: Subject) -> Answer {
+    let UsageRequests { parts, scans } = service;
     let asked = request.command.ext_fields.get(USAGE).unwrap_or_default();
     let invalid = || BrokerError::Parameter {
         name: USAGE,
@@ -45,28 +49,30 @@ pub(super) async fn respond(parts: Arc<BrokerParts>, request: &Request, subject:
     };
     let (owner, until) = (request.caller.number(), parts.runtime.now() + SEARCH_MAX);
     let query = serde_json::from_str(asked).map_err(|_| invalid())?;
+    let id = request.command.ext_fields.get(USAGE_SCAN_ID).and_then(|id| id.parse().ok());
+    let scan = ScanRequest { id, owner, until };
     let there = Arc::clone(&parts);
     let usage = match (subject, query) {
         (Subject::Topic(name), UsageQuery::Deletion) => {
-            let waiting = waiting(&parts, owner, &name, until).await?;
+            let waiting = scans.usage_of(&parts, scan, &name).await?;
             let count = move || of_deleted_topic(&there, &name, waiting);
-            parts.cold_reads.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
+            parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
         (Subject::Topic(name), UsageQuery::HiddenQueues(ids)) => {
             // A message that has waited goes to another queue if its own is gone, so it is hidden only if all queues are.
             let waiting =
-                if ids.start == 0 { waiting(&parts, owner, &name, until).await? } else { Usage::default() };
+                if ids.start == 0 { scans.usage_of(&parts, scan, &name).await? } else { Usage::default() };
             let count = move || with_unread(&there, &name, &ids, waiting);
-            parts.cold_reads.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
+            parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
         (Subject::Group(name), UsageQuery::Deletion) => {
-            let waiting = waiting(&parts, owner, &topic::retry_topic(&name), until).await?;
+            let waiting = scans.usage_of(&parts, scan, &topic::retry_topic(&name)).await?;
             let count = move || of_deleted_group(&there, &name, waiting);
-            parts.cold_reads.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
+            parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
         (Subject::Group(name), UsageQuery::LiteReset { topic, time_ms }) => {
             let count = move || of_lite_reset(&there, &name, &topic, time_ms, until);
-            read_in(&parts.cold_reads, owner, count).await?
+            read_in(&parts.scans, owner, count).await?
         }
         _ => return Err(invalid()),
     };
@@ -216,94 +222,4 @@ fn filled_queues(parts: &BrokerParts, name: &str) -> Vec<u32> {
 fn open_messages(parts: &BrokerParts, name: &str, id: u32) -> u64 {
     let open = open_offsets(parts, name, id);
     unsigned(open.end - open.start)
-}
-
-/// The delayed messages and open transactions of a topic.
-async fn waiting(
-    parts: &Arc<BrokerParts>,
-    owner: u64,
-    topic: &str,
-    until: Instant,
-) -> Result<Usage, BrokerError> {
-    let known_until = parts.timers.known_until();
-    let timers = parts.timers.snapshot().await?.map(|(_, timers)| timers);
-    let (there, topic) = (Arc::clone(parts), topic.to_owned());
-    let search = move || {
-        let mut search = Search { parts: &there, topic: &topic, until, is_partial: false };
-        let delayed = search.timers(timers, known_until)? + search.levels()?;
-        let transactions = search.transactions()?;
-        Ok(Usage { delayed, transactions, is_partial: search.is_partial, ..Usage::default() })
-    };
-    parts.cold_reads.run(owner, 0, search).await.map_err(|_| LogError::Busy)?
-}
-
-/// A search through the waiting messages of all topics for those of one.
-struct Search<'a> {
-    parts: &'a BrokerParts,
-    topic: &'a str,
-    until: Instant,
-    is_partial: bool,
-}
-
-impl Search<'_> {
-    /// The timers' thread has yet to read the newest records of its queue.
-    fn timers(&mut self, timers: Option<Snapshot>, known_until: u64) -> Result<u64, BrokerError> {
-        let store = &self.parts.store;
-        let unread = known_until.max(store.min_offset(topic::TIMER, 0))..store.max_offset(topic::TIMER, 0);
-        let mut count = self.in_queue(topic::TIMER, 0, unread)?;
-        for timer in timers.into_iter().flatten() {
-            if !self.has_time() {
-                break;
-            }
-            count += u64::from(self.is_of_topic(&timer.message));
-        }
-        Ok(count)
-    }
-
-    fn levels(&mut self) -> Result<u64, BrokerError> {
-        waiting_in_levels(self.parts)
-            .map(|(_, queue, waiting)| self.in_queue(topic::SCHEDULE, queue.queue_id(), waiting))
-            .sum()
-    }
-
-    fn transactions(&mut self) -> Result<u64, BrokerError> {
-        let (mut count, mut next) = (0, 0);
-        while self.has_time() {
-            let open = self.parts.transaction_table.undecided_from(next, TRANSACTIONS_TOGETHER);
-            let Some(last) = open.last() else { break };
-            next = last + 1;
-            count += self.in_queue(topic::TRANSACTION_HALF, 0, open)?;
-        }
-        Ok(count)
-    }
-
-    fn in_queue(
-        &mut self,
-        hidden_topic: &str,
-        id: u32,
-        offsets: impl IntoIterator<Item = u64>,
-    ) -> Result<u64, BrokerError> {
-        let mut count = 0;
-        for offset in offsets {
-            if !self.has_time() {
-                break;
-            }
-            let record = self.parts.store.message_in_queue(hidden_topic, id, offset)?;
-            count += u64::from(record.is_some_and(|record| self.is_of_topic(&record)));
-        }
-        Ok(count)
-    }
-
-    fn is_of_topic(&self, record: &[u8]) -> bool {
-        let is_sent = |message: MessageView<'_>| {
-            message.property(names::REAL_TOPIC) == Some(self.topic)
-                && message.property(names::TIMER_DEL_UNIQKEY).is_none()
-        };
-        MessageView::parse(record).is_ok_and(is_sent) && !self.parts.writer.purges.covers(record)
-    }
-
-    fn has_time(&mut self) -> bool {
-        self.is_partial |= self.parts.runtime.now() >= self.until;
-        !self.is_partial
-    }
 }

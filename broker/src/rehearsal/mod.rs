@@ -32,6 +32,7 @@ pub(crate) async fn compare(config: &Config, rehearsal: &Rehearsal<'_>) -> Compa
                 compare_all(&Sides { ours: &parts, theirs: rehearsal.rocketmq }, rehearsal, &mut comparison);
             parts.workers.stop();
             parts.cold_reads.stop();
+            parts.scans.stop();
             if let Err(error) = compared.and(parts.log.close().await.map_err(BrokerError::from)) {
                 comparison.lost.push(format!("the comparison failed: {error}. Repeat the command"));
             }

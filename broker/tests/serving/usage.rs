@@ -1,6 +1,9 @@
 //! A broker says what a deletion, fewer readable queues, or the reset of a lite group would cost.
 
-use diagnostics::{USAGE, Usage, UsageQuery};
+use std::time::Duration;
+
+use diagnostics::{USAGE, USAGE_SCAN_ID, Usage, UsageQuery};
+use futures_util::future::join_all;
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::floor::pass;
@@ -58,6 +61,35 @@ async fn a_master_and_a_follower_count_the_waiting_messages_of_one_topic_or_grou
     let trio = Trio::start(&LEVELS).await;
     assert_counts_what_waits(&trio.client((trio.leader().await + 1) % 3), trio.now_ms()).await;
     trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_with_one_scan_id_share_one_scan_of_all_topics() {
+    let (_world, _broker, client) = World::serving(&LEVELS).await;
+    let delay = async |topic| client.send(topic, 0, "level", "DELAY\u{1}2\u{2}").await;
+    let delayed = async |topic, scan_id| {
+        let request = RemotingCommand::request(RequestCode::QueryTopicConsumeByWho).with_ext("topic", topic);
+        ask(&client, request.with_ext(USAGE_SCAN_ID, scan_id), UsageQuery::Deletion).await.delayed
+    };
+    for topic in ["TopicA", "TopicB", "TopicB"] {
+        delay(topic).await;
+    }
+    assert_eq!(delayed("TopicA", "1").await, 1);
+    delay("TopicB").await;
+    assert_eq!(delayed("TopicB", "2").await, 3);
+    assert_eq!(delayed("TopicB", "1").await, 2, "the first scan has counted it");
+    assert_eq!(of_topic(&client, "TopicB", UsageQuery::Deletion).await.delayed, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scans_take_no_place_in_the_queue_of_pops_and_cold_pulls() {
+    let (world, _broker, client) = World::serving(&[("pullThreadPoolQueueCapacity", "1")]).await;
+    client.send("TopicA", 0, "due", "").await;
+    // Slow threads let the requests queue up.
+    world.runtime.delay_steps(Duration::from_millis(50));
+    let scans = join_all((0..6).map(|_| of_topic(&client, "TopicA", UsageQuery::Deletion)));
+    let (usages, popped) = tokio::join!(biased; scans, pop(&world, &client, ANY));
+    assert_eq!((usages.len(), popped.len()), (6, 1));
 }
 
 #[tokio::test(start_paused = true)]

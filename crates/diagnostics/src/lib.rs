@@ -37,7 +37,7 @@ pub use refusals::{Refusal, RefusalKind, Refusals, Refused};
 pub use server::{Certificate, FailingTask, NameServerFacts};
 pub use tiered::TieredChange;
 pub use undelivered::{GroupLag, GroupsByTopic, Undelivered};
-pub use usage::{USAGE, Usage, UsageQuery};
+pub use usage::{USAGE, USAGE_SCAN_ID, Usage, UsageQuery};
 
 facts! {
     /// The facts of one broker process.

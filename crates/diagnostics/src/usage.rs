@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 /// group. A broker that knows the field repeats it in the response, whose body is then the [`Usage`].
 pub const USAGE: &str = "usage";
 
+/// A field beside [`USAGE`], with a random number. Requests with the same number share one scan of the waiting messages.
+pub const USAGE_SCAN_ID: &str = "usageScanId";
+
 /// The change that a tool plans.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -196,7 +196,7 @@ impl Reset<'_> {
         if is_parent || (light::lite_topic_of(topic).is_some() && offset.is_none()) {
             let time_ms = if self.timestamp == AT_END { i64::MAX } else { self.timestamp };
             let query = UsageQuery::LiteReset { topic: topic.to_owned(), time_ms };
-            let lite = usage_at(session, address, Kind::Group, group, &query).await?;
+            let lite = usage_at(session, address, Kind::Group, group, &query, None).await?;
             if lite.is_partial {
                 return Err(unknown(format!(
                     "broker {address} could not search all lite topics of {topic} in time"

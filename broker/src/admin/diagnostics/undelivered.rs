@@ -30,8 +30,7 @@ pub(super) async fn respond(parts: Arc<BrokerParts>, request: Request) -> Answer
     let timers = parts.timers.snapshot().await?;
     let there = Arc::clone(&parts);
     let count = move || count(&there, &elsewhere, timers, timers_known_until);
-    let counted =
-        parts.cold_reads.run(request.caller.number(), 0, count).await.map_err(|_| LogError::Busy)?;
+    let counted = parts.scans.run(request.caller.number(), 0, count).await.map_err(|_| LogError::Busy)?;
     Ok(success().with_body(crate::state::encode(&counted)))
 }
 

@@ -4,9 +4,10 @@
 
 use std::ops::Range;
 
-use diagnostics::{USAGE, Usage, UsageQuery};
+use diagnostics::{USAGE, USAGE_SCAN_ID, Usage, UsageQuery};
 use futures_util::{StreamExt, stream};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use runtime::Runtime;
 
 use super::Kind;
 use super::deletion::position_of;
@@ -19,7 +20,7 @@ use crate::{signatures, topics};
 
 /// A topic is in use for so long after a send.
 const IN_USE_FOR_MS: i64 = 60_000;
-/// So many risks are examined at a time. A broker refuses more than 8 searches for delayed messages at once, from all its clients.
+/// So many risks are examined at a time.
 const RISKS_MAX: usize = 6;
 
 /// A part of a plan that does harm if its resource is in use.
@@ -64,23 +65,30 @@ pub(super) enum Risk {
 
 /// A warning for each risk that would do harm.
 pub(super) async fn warnings(session: &Session, risks: &[Risk]) -> Vec<Warning> {
-    let examined = Vec::from_iter(risks.iter().map(|risk| risk.warning(session)));
+    // Each broker scans its waiting messages once for all risks.
+    let scan_id = Runtime::system().random();
+    let examined = Vec::from_iter(risks.iter().map(|risk| risk.warning(session, scan_id)));
     let found: Vec<Option<Warning>> = stream::iter(examined).buffered(RISKS_MAX).collect().await;
     found.into_iter().flatten().collect()
 }
 
-/// What a change of a topic or consumer group would cost at one broker.
+/// What a change of a topic or consumer group would cost at one broker. Calls with the same `scan_id` share one count of the
+/// waiting messages.
 pub(crate) async fn usage_at(
     session: &Session,
     address: &str,
     kind: Kind,
     name: &str,
     query: &UsageQuery,
+    scan_id: Option<u64>,
 ) -> Result<Usage, AdminError> {
-    let request = match kind {
+    let mut request = match kind {
         Kind::Topic => RemotingCommand::request(RequestCode::QueryTopicConsumeByWho).with_ext("topic", name),
         _ => RemotingCommand::request(RequestCode::QueryTopicsByConsumer).with_ext("group", name),
     };
+    if let Some(id) = scan_id {
+        request.ext_fields.insert(USAGE_SCAN_ID, &id.to_string());
+    }
     let response =
         session.ask(address, request.with_ext(USAGE, &serde_json::json!(query).to_string())).await?;
     let usage = response.ext_fields.get(USAGE).and_then(|_| serde_json::from_slice(&response.body).ok());
@@ -90,14 +98,14 @@ pub(crate) async fn usage_at(
 }
 
 impl Risk {
-    async fn warning(&self, session: &Session) -> Option<Warning> {
+    async fn warning(&self, session: &Session, scan_id: u64) -> Option<Warning> {
         let (subject, harms) = match self {
             Self::HiddenQueues { topic, master, queues } => {
                 let Range { start, end } = queues;
                 let query = UsageQuery::HiddenQueues(start.unsigned_abs()..end.unsigned_abs());
                 (
                     format!("topic {topic} on {} goes from {end} to {start} readable queues", master.broker),
-                    usage_at(session, &master.address, Kind::Topic, topic, &query)
+                    usage_at(session, &master.address, Kind::Topic, topic, &query, Some(scan_id))
                         .await
                         .map(Harms::of_hiding),
                 )
@@ -108,19 +116,19 @@ impl Risk {
             ),
             Self::DeletedTopic { topic, master } => (
                 format!("{} on {} would be deleted", Kind::Topic.what(topic), master.broker),
-                usage_at(session, &master.address, Kind::Topic, topic, &UsageQuery::Deletion)
+                usage_at(session, &master.address, Kind::Topic, topic, &UsageQuery::Deletion, Some(scan_id))
                     .await
                     .map(Harms::of_topic),
             ),
             Self::DeletedGroup { group, master } => (
                 format!("{} on {} would be deleted", Kind::Group.what(group), master.broker),
-                usage_at(session, &master.address, Kind::Group, group, &UsageQuery::Deletion)
+                usage_at(session, &master.address, Kind::Group, group, &UsageQuery::Deletion, Some(scan_id))
                     .await
                     .map(Harms::of_group),
             ),
             Self::DeletedOffsets { group, topic, master } => (
                 format!("{} on {} would be deleted", position_of(group, topic), master.broker),
-                usage_at(session, &master.address, Kind::Topic, topic, &UsageQuery::Deletion)
+                usage_at(session, &master.address, Kind::Topic, topic, &UsageQuery::Deletion, Some(scan_id))
                     .await
                     .map(|usage| Harms::of_offsets(&usage, group)),
             ),

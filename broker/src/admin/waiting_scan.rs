@@ -1,0 +1,183 @@
+//! Counts the delayed messages and the open transactions of each topic.
+//!
+//! The waiting messages of all topics share a few system queues, so the count for one topic has to read them all. A tool that plans
+//! many deletions therefore sends the same scan id with each request, and those requests share one scan.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Instant;
+
+use diagnostics::Usage;
+use parking_lot::Mutex;
+use protocol::message::MessageView;
+use protocol::{properties as names, topic};
+use timer::Snapshot;
+use tokio::sync::OnceCell;
+
+use super::message_delays::waiting_in_levels;
+use crate::error::BrokerError;
+use crate::log::LogError;
+use crate::parts::BrokerParts;
+
+/// The number of scans whose results are retained. A request for an evicted one scans again.
+const RETAINED_MAX: usize = 4;
+/// So many open transactions are taken from their table at a time.
+const TRANSACTION_BATCH: usize = 10_000;
+
+/// The results of the latest scans, by scan id.
+#[derive(Debug, Default)]
+pub(super) struct WaitingScans {
+    retained: Mutex<VecDeque<(u64, Arc<OnceCell<WaitingCounts>>)>>,
+}
+
+/// How a request scans.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ScanRequest {
+    /// Without an id, the request has a scan of its own.
+    pub(super) id: Option<u64>,
+    /// The connection, which takes turns with others for a thread.
+    pub(super) owner: u64,
+    /// When the scan ends with a partial result.
+    pub(super) until: Instant,
+}
+
+/// The result of a scan.
+#[derive(Debug)]
+struct WaitingCounts {
+    delayed: CountByTopic,
+    transactions: CountByTopic,
+    is_partial: bool,
+}
+
+type CountByTopic = HashMap<Box<str>, u64>;
+
+impl WaitingScans {
+    /// A usage with the delayed messages and the open transactions of a topic.
+    pub(super) async fn usage_of(
+        &self,
+        parts: &Arc<BrokerParts>,
+        request: ScanRequest,
+        topic: &str,
+    ) -> Result<Usage, BrokerError> {
+        let result = request.id.map(|id| self.result_of(id)).unwrap_or_default();
+        let counts = result.get_or_try_init(|| scan(parts, request)).await?;
+        Ok(Usage {
+            delayed: counts.delayed.get(topic).copied().unwrap_or(0),
+            transactions: counts.transactions.get(topic).copied().unwrap_or(0),
+            is_partial: counts.is_partial,
+            ..Usage::default()
+        })
+    }
+
+    fn result_of(&self, id: u64) -> Arc<OnceCell<WaitingCounts>> {
+        let mut retained = self.retained.lock();
+        if let Some((_, result)) = retained.iter().find(|(known, _)| *known == id) {
+            return Arc::clone(result);
+        }
+        if retained.len() == RETAINED_MAX {
+            retained.pop_front();
+        }
+        let result = Arc::new(OnceCell::new());
+        retained.push_back((id, Arc::clone(&result)));
+        result
+    }
+}
+
+async fn scan(parts: &Arc<BrokerParts>, request: ScanRequest) -> Result<WaitingCounts, BrokerError> {
+    let known_until = parts.timers.known_until();
+    let timers = parts.timers.snapshot().await?.map(|(_, timers)| timers);
+    let there = Arc::clone(parts);
+    let count = move || {
+        let mut scan = Scan { parts: &there, until: request.until, is_partial: false };
+        let (mut delayed, mut transactions) = (CountByTopic::new(), CountByTopic::new());
+        scan.timers(timers, known_until, &mut delayed)?;
+        scan.levels(&mut delayed)?;
+        scan.transactions(&mut transactions)?;
+        Ok(WaitingCounts { delayed, transactions, is_partial: scan.is_partial })
+    };
+    parts.scans.run(request.owner, 0, count).await.map_err(|_| LogError::Busy)?
+}
+
+/// A scan in progress.
+struct Scan<'a> {
+    parts: &'a BrokerParts,
+    until: Instant,
+    is_partial: bool,
+}
+
+impl Scan<'_> {
+    fn timers(
+        &mut self,
+        timers: Option<Snapshot>,
+        known_until: u64,
+        counts: &mut CountByTopic,
+    ) -> Result<(), BrokerError> {
+        // The timers' thread has yet to read the newest records of its queue.
+        let store = &self.parts.store;
+        let unread = known_until.max(store.min_offset(topic::TIMER, 0))..store.max_offset(topic::TIMER, 0);
+        self.queue(topic::TIMER, 0, unread, counts)?;
+        for timer in timers.into_iter().flatten() {
+            if !self.has_time() {
+                break;
+            }
+            self.count(&timer.message, counts);
+        }
+        Ok(())
+    }
+
+    fn levels(&mut self, counts: &mut CountByTopic) -> Result<(), BrokerError> {
+        for (_, queue, waiting) in waiting_in_levels(self.parts) {
+            self.queue(topic::SCHEDULE, queue.queue_id(), waiting, counts)?;
+        }
+        Ok(())
+    }
+
+    fn transactions(&mut self, counts: &mut CountByTopic) -> Result<(), BrokerError> {
+        let mut next = 0;
+        while self.has_time() {
+            let open = self.parts.transaction_table.undecided_from(next, TRANSACTION_BATCH);
+            let Some(last) = open.last() else { break };
+            next = last + 1;
+            self.queue(topic::TRANSACTION_HALF, 0, open, counts)?;
+        }
+        Ok(())
+    }
+
+    fn queue(
+        &mut self,
+        system_topic: &str,
+        queue_id: u32,
+        offsets: impl IntoIterator<Item = u64>,
+        counts: &mut CountByTopic,
+    ) -> Result<(), BrokerError> {
+        for offset in offsets {
+            if !self.has_time() {
+                break;
+            }
+            if let Some(record) = self.parts.store.message_in_queue(system_topic, queue_id, offset)? {
+                self.count(&record, counts);
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts a record for the topic that it was sent to, unless it is a recall or its topic was deleted since.
+    fn count(&self, record: &[u8], counts: &mut CountByTopic) {
+        let Ok(message) = MessageView::parse(record) else { return };
+        let Some(topic) = message.property(names::REAL_TOPIC) else { return };
+        if message.property(names::TIMER_DEL_UNIQKEY).is_some() || self.parts.writer.purges.covers(record) {
+            return;
+        }
+        // `entry` would allocate the name for every message.
+        if let Some(count) = counts.get_mut(topic) {
+            *count += 1;
+        } else {
+            counts.insert(topic.into(), 1);
+        }
+    }
+
+    fn has_time(&mut self) -> bool {
+        self.is_partial |= self.parts.runtime.now() >= self.until;
+        !self.is_partial
+    }
+}
