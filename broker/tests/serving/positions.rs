@@ -477,7 +477,7 @@ fn lock_request(code: RequestCode, client_id: &str, queue: i32) -> RemotingComma
 }
 
 /// Whether a client gets the lock of a queue.
-async fn lock(world: &World, client_id: &str, queue: i32) -> bool {
+pub async fn lock(world: &World, client_id: &str, queue: i32) -> bool {
     let answer = world.client().call(lock_request(RequestCode::LockBatchMq, client_id, queue)).await;
     assert_eq!(answer.code, 0, "{:?}", answer.remark);
     !LockBatchResponseBody::decode(&answer.body).expect("a body").lock_ok_mq_set.is_empty()

@@ -8,15 +8,16 @@ use std::time::Duration;
 use broker::{ForeignStore, run_command};
 use daemon::Properties;
 use disk::RealDisk;
-use protocol::RequestCode;
 use protocol::header::EndTransactionRequestHeader;
 use protocol::sys_flag::TRANSACTION_COMMIT;
 use protocol::topic::POP_COPIES;
+use protocol::{RequestCode, ResponseCode};
 use tempfile::TempDir;
 
 use crate::lite_groups;
 use crate::members::voters;
 use crate::popping::{self, ANY, Ask, INVISIBLE, acknowledge, pass, pop};
+use crate::positions::lock;
 use crate::purges::by_key;
 use crate::simulated::{BEGIN_MS, MASTER, World};
 use crate::support::{Client, Served, properties, start_in, stop, try_start_in, until, until_asked};
@@ -392,6 +393,38 @@ async fn a_store_with_purged_topics_opens_whole_and_their_messages_stay_purged()
             found.sort_unstable();
             assert_eq!(found, expected, "{topic}");
         }
+        stop(broker).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_with_dated_epochs_and_appended_locks_opens_with_both() {
+    /// When `write.py` stopped for the later store. The locks of both last for most of another minute.
+    const STOPPED_MS: i64 = 1_799_523_333_579;
+    let peers = format!("n0-{MASTER}:40911");
+    let stores: [(&[u8], _); 2] = [
+        (include_bytes!("../stores/classic-restored"), CLASSIC.to_vec()),
+        (include_bytes!("../stores/raft-restored"), alone(&peers)),
+    ];
+    for (store, keys) in stores {
+        let world = World::new();
+        world.runtime.set_wall_clock_forward(STOPPED_MS - BEGIN_MS);
+        unpack(store, &*world.disk, Path::new("/store"));
+        // This file would mark the store as a copy, which starts an epoch of its own.
+        let _ = world.disk.remove(Path::new("/store/origin"));
+        let broker = world.start(&keys).await;
+        let client = world.client();
+        let orders = Vec::from_iter((0..6).map(|number| format!("order {number}")));
+        until_asked("it serves", async || bodies(&client, "TopicA", 0).await == orders).await;
+
+        // Two messages have survived the first loss.
+        let pulled = world.client().pull("Returning", "TopicA", 0, 5).await;
+        assert_eq!((pulled.code, pulled.next), (ResponseCode::PullOffsetMoved as i32, 2));
+
+        for (queue, owner) in [(1, "second"), (2, "first")] {
+            assert!(!lock(&world, "third", queue).await && lock(&world, owner, queue).await, "queue {queue}");
+        }
+        assert!(lock(&world, "third", 0).await, "its lock was released");
         stop(broker).await;
     }
 }

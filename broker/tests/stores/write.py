@@ -308,6 +308,32 @@ def write_purged(program: str, directory: str, mode: str) -> None:
     print("stopped at", int(time.time() * 1000))
 
 
+def write_restored(program: str, directory: str, mode: str) -> None:
+    """Two restores, each with two messages before and after it. A shutdown follows the first, and a kill the second."""
+
+    def change_locks(code: int, owner: str, queues: list[int]) -> None:
+        named = [dict(topic="TopicA", brokerName="broker-a", queueId=queue) for queue in queues]
+        client.ask(code, {}, json.dumps(dict(consumerGroup="G", clientId=owner, mqSet=named)).encode())
+
+    for run in range(3):
+        process, client = start(program, directory, mode)
+        for number in range(2):
+            client.send("TopicA", 0, f"order {2 * run + number}")
+        if run == 2:
+            break
+        stop(process)
+        if mode == "raft":
+            subprocess.run([program, "-c", f"{directory}/conf", "--beginNewGroup"], check=True, capture_output=True)
+        else:
+            with open(f"{directory}/store/origin", "w") as file:
+                file.write("restored")
+    change_locks(41, "first", [0, 1, 2])
+    change_locks(42, "first", [0, 1])
+    change_locks(41, "second", [1])
+    stop(process, signal.SIGKILL)
+    print("stopped at", int(time.time() * 1000))
+
+
 def write_large(program: str, directory: str, mode: str) -> None:
     keys = "maxMessageSize=16777216\nmappedFileSizeCommitLog=20971520\n"
     process, client = start(program, directory, mode, more=keys)
@@ -484,6 +510,8 @@ def main():
             write_passwords(os.path.abspath(program), directory, mode)
         elif "purged" in more:
             write_purged(os.path.abspath(program), directory, mode)
+        elif "restored" in more:
+            write_restored(os.path.abspath(program), directory, mode)
         elif "moved" in more:
             write_moved(os.path.abspath(program), directory, mode)
         else:
