@@ -32,8 +32,6 @@ struct Listing {
     /// Whether the search for a topic stopped at its limit.
     is_partial: bool,
     messages: Vec<Pending>,
-    /// Whether the topic has an open transaction, if the request has the field `transactions`. Its deletion discards those too.
-    has_transactions: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -58,15 +56,11 @@ pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
 async fn list(parts: Arc<BrokerParts>, request: Request) -> Answer {
     let count = request.field::<usize>("count")?.min(LISTED_MAX);
     let topic = request.command.ext_fields.get("topic").map(str::to_owned);
-    let wants_transactions = request.command.ext_fields.contains("transactions");
     let timers = parts.timers.snapshot().await?;
     let there = Arc::clone(&parts);
     let search = move || {
         let mut search = Search { purges: &there.writer.purges, topic, count, listing: Listing::default() };
         search.levels(&there)?;
-        if wants_transactions {
-            search.transactions(&there)?;
-        }
         if let Some((waiting, timers)) = timers {
             search.listing.with_time = waiting;
             search.timers(timers)?;
@@ -103,21 +97,6 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn transactions(&mut self, parts: &BrokerParts) -> Result<(), BrokerError> {
-        let open = parts.transaction_table.open_from(0, SCANNED_MAX);
-        self.listing.is_partial |= open.len() == SCANNED_MAX;
-        for offset in open {
-            let Some(record) = parts.store.message_in_queue(topic::TRANSACTION_HALF, 0, offset)? else {
-                self.listing.is_partial = true;
-                continue;
-            };
-            let is_of_topic =
-                MessageView::parse(&record)?.property(names::REAL_TOPIC) == self.topic.as_deref();
-            self.listing.has_transactions |= is_of_topic && !self.purges.covers(&record);
-        }
-        Ok(())
-    }
-
     fn levels(&mut self, parts: &BrokerParts) -> Result<(), BrokerError> {
         self.listing.with_level = count_in_levels(parts);
         for (level, queue, waiting) in waiting_in_levels(parts) {

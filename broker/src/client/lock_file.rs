@@ -1,7 +1,7 @@
 //! Keeps the locks of a classic master in `config/orderLocks.json`, so that they outlast a restart (docs/adr/0101-saved-locks.md).
 //!
 //! The file is a JSON list of locks, in which a later entry for a queue replaces an earlier one. A change adds its entries to the end of
-//! that list, in place, so that the file stays one that release 0.10.0 reads.
+//! that list, in place, so that its cost does not depend on the number of locks.
 //!
 //! Always true: a response about a lock follows the write of the file, unless the disk fails or stalls. Such a disk keeps no consumer
 //! from its queue, because consumers have to drain a full one. Nothing is added after a write that failed, or to the file of an earlier

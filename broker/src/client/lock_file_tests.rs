@@ -54,7 +54,7 @@ fn owners(locks: &OrderLocks, topic: &str) -> String {
 }
 
 #[test]
-fn a_change_writes_only_its_own_locks_and_release_0_10_reads_them() {
+fn a_change_writes_only_its_own_locks() {
     let disk = Arc::new(MemDisk::new());
     let file = LockFile::on(Arc::clone(&disk) as _);
     file.lock("Other", 0..5_000, "o").unwrap();
@@ -69,12 +69,8 @@ fn a_change_writes_only_its_own_locks_and_release_0_10_reads_them() {
     disk.crash();
     let after = file.text();
     assert!(after.starts_with(&before[..before.len() - TAIL.len()]) && after.len() < before.len() + 1_000);
-    // Release 0.10.0 reads the file as a snapshot.
-    let rolled_back = Arc::new(OrderLocks::new(100_000));
-    rolled_back.restore(&after).unwrap();
-    for locks in [file.restarted(), rolled_back] {
-        assert_eq!(["T", "Deleted", "Other"].map(|topic| owners(&locks, topic)), ["-ba-", "----", "oooo"]);
-    }
+    let locks = file.restarted();
+    assert_eq!(["T", "Deleted", "Other"].map(|topic| owners(&locks, topic)), ["-ba-", "----", "oooo"]);
     assert_eq!(file.restarted().snapshot(), file.locks.snapshot());
 }
 

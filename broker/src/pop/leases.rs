@@ -1,7 +1,7 @@
 //! Leases: the leader keeps a push consumer's messages invisible for as long as that consumer sends heartbeats.
 //!
-//! One request serves every kind of group. It has two encodings, HELD_MESSAGES and LITE_LEASES, because the endpoints of release
-//! 0.10.0 send both, and its leaders expect both.
+//! [`LeaseRequest`] serves every kind of group. An endpoint sends it as HELD_MESSAGES for queues, and as LITE_LEASES for lite topics.
+//! The endpoints of release 0.11.0 send both codes, and its leaders accept each code only for its own kind of group.
 //!
 //! Always true: a heartbeat renews only deliveries that an endpoint has confirmed. Any other delivery ends with its invisible time,
 //! because its consumer may never have got it (docs/adr/0042).

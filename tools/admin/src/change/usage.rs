@@ -93,7 +93,7 @@ pub(crate) async fn usage_at(
         session.ask(address, request.with_ext(USAGE, &serde_json::json!(query).to_string())).await?;
     let usage = response.ext_fields.get(USAGE).and_then(|_| serde_json::from_slice(&response.body).ok());
     usage.ok_or_else(|| AdminError::EffectUnknown {
-        reason: format!("{address} does not report it: only brokers of Trireme 0.11.0 or later do"),
+        reason: format!("{address} does not report it: only Trireme's brokers do"),
     })
 }
 

@@ -28,7 +28,7 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
     let outcome = call.apply(call.plan(&[change]).await?).await?;
     call.print_harms(&outcome)?;
     let mut keeping = Vec::new();
-    // A broker that does not know this change acknowledges its request too.
+    // RocketMQ's brokers acknowledge the request too, and keep the offsets.
     for address in outcome.applied.iter().map(|applied| applied.address.as_str()) {
         let request = RemotingCommand::request(RequestCode::QueryTopicsByConsumer).with_ext("group", group);
         let consumed: TopicList = call.session.body_of(address, request).await?;
@@ -45,7 +45,7 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
     ensure!(
         keeping.is_empty(),
         "consumer group {group} still has offsets in topic {topic} at {}: stop its consumers of that topic, and repeat this. Only \
-         brokers of Trireme 0.11.0 or later delete them",
+         Trireme's brokers delete them",
         keeping.join(", ")
     );
     Ok(())

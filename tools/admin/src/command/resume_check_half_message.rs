@@ -100,7 +100,7 @@ async fn run_at(call: &mut Call<'_>, address: &str, action: Action) -> anyhow::R
             .with_ext("queueOffset", &from.to_string());
         let response = call.session.ask(address, request).await;
         let response =
-            response.context("failed to list its parked transactions, which needs Trireme 0.11.0")?;
+            response.context("failed to list its parked transactions, which only Trireme's brokers do")?;
         let mut list: ParkedTransactions = serde_json::from_slice(&response.body)?;
         list.transactions.retain(|parked| call.given.value("t").is_none_or(|topic| parked.topic == topic));
         act_on_each(call, address, action, &list.transactions).await?;

@@ -128,7 +128,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
             suggestion::hint(name, others.iter().map(String::as_str))
         )
     } else {
-        "Done. The keys of its ordered topics move to the other broker names. Restart Rust producers that are older than 0.10.0: they keep those keys for it.".to_owned()
+        "Done. The keys of its ordered topics move to the other broker names.".to_owned()
     };
     say(out, end)
 }

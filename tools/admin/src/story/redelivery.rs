@@ -18,7 +18,7 @@ use crate::messages::{Found, raw_compression};
 use crate::session::Session;
 
 const NO_ORIGINAL: &str = "its consumers read no retry topic, and the original message is not found, which retention may have \
-                           deleted; start a consumer and repeat this, at a broker of Trireme 0.11.0 or later";
+                           deleted; start a consumer and repeat this, at a broker of Trireme";
 
 /// How a message gets to its group.
 #[derive(Debug)]
