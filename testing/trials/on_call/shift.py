@@ -59,8 +59,7 @@ def install(week: Week, plan: Plan) -> None:
     site = week.site
     site.download(plan.installed)
     start_cluster(site, allows_plain_clients=False)
-    # Release 0.10.0 runs one console, and its upgrade starts the others.
-    for machine in site.servers[:1] if "upgrade" in plan.events else site.servers:
+    for machine in site.servers:
         site.shell(machine, "systemctl enable --now mqconsole")
     create_resources(site, [CLIENT])
     start(week)

@@ -107,19 +107,16 @@ fn a_raft_group_that_returns_after_its_removal_counts_as_one_that_has_run() {
 }
 
 #[test]
-fn a_rolling_upgrade_begins_at_a_finalized_release_0_10() {
+fn a_rolling_upgrade_starts_at_release_0_11() {
     let workstation = Workstation::with_cluster(HOSTS);
-    workstation.pack_archive("0.11.0");
-    for installed in ["0.8.0", "0.9.0", "0.9.0 0123456789ab"] {
-        let refusal = workstation.check_upgrade(installed, true, &[("broker-a", 7)]).unwrap_err();
-        assert!(refusal.contains("First run apply --package with release 0.10.0"), "{refusal}");
+    workstation.pack_archive("0.12.0");
+    for installed in ["0.9.0", "0.10.0", "0.10.0 0123456789ab"] {
+        let refusal = workstation.check_upgrade(installed, true, &[("broker-a", 8)]).unwrap_err();
+        assert!(refusal.contains("First run apply --package with release 0.11.0"), "{refusal}");
     }
-    let refusal = workstation.check_upgrade("0.10.0", true, &[("broker-a", 8), ("broker-b", 7)]).unwrap_err();
-    assert!(refusal.contains("broker-b has group version 7"), "{refusal}");
-    assert!(refusal.contains("mqadmin finalizeUpgrade -c DefaultCluster"), "{refusal}");
 
     // A resumed upgrade finds the new release on some machines. A new replica shows version 1, and a classic broker none.
-    for installed in ["0.10.0", "0.10.0 0123456789ab", "0.11.0"] {
+    for installed in ["0.11.0", "0.11.0 0123456789ab", "0.12.0"] {
         for replicas in [&[("broker-a", 8)][..], &[("broker-a", 1), ("broker-a", 8), ("broker-a", 1)], &[]] {
             assert_eq!(
                 workstation.check_upgrade(installed, true, replicas),
@@ -131,26 +128,27 @@ fn a_rolling_upgrade_begins_at_a_finalized_release_0_10() {
 }
 
 #[test]
-fn an_older_cluster_takes_release_0_10_while_it_runs_and_a_later_one_when_it_is_stopped() {
+fn an_older_cluster_takes_release_0_11_while_it_runs_and_a_later_one_when_it_is_stopped() {
     let workstation = Workstation::with_cluster(HOSTS);
-    workstation.pack_archive("0.10.0");
-    assert_eq!(workstation.check_upgrade("0.9.0", true, &[("broker-a", 7)]), Ok(()));
-    for (installed, version, reason) in [("0.8.0", 7, "begins at 0.9.0"), ("0.9.0", 5, "needs 7")] {
-        let refusal = workstation.check_upgrade(installed, true, &[("broker-a", version)]).unwrap_err();
-        assert!(refusal.contains(reason), "{refusal}");
-    }
     workstation.pack_archive("0.11.0");
+    assert_eq!(workstation.check_upgrade("0.10.0", true, &[("broker-a", 8)]), Ok(()));
+    let refusal = workstation.check_upgrade("0.9.0", true, &[("broker-a", 7)]).unwrap_err();
+    assert!(refusal.contains("starts at 0.10.0"), "{refusal}");
+    let refusal = workstation.check_upgrade("0.10.0", true, &[("broker-a", 8), ("broker-b", 7)]).unwrap_err();
+    assert!(refusal.contains("broker-b has group version 7"), "{refusal}");
+    assert!(refusal.contains("mqadmin finalizeUpgrade -c DefaultCluster"), "{refusal}");
+    workstation.pack_archive("0.12.0");
     assert_eq!(workstation.check_upgrade("0.9.0", false, &[]), Ok(()));
 }
 
 #[test]
-fn a_rollback_ends_at_release_0_10_and_needs_a_group_version_that_it_reads() {
+fn a_rollback_ends_at_release_0_11_and_needs_a_group_version_that_it_reads() {
     let workstation = Workstation::with_cluster(HOSTS);
     for (installed, package, version, refusal) in [
-        ("0.11.0", "0.10.0", 8, None),
-        ("0.11.1", "0.11.0", 8, None),
+        ("0.12.0", "0.11.0", 8, None),
+        ("0.12.1", "0.12.0", 8, None),
         ("0.12.0", "0.11.0", 9, Some("finalized")),
-        ("0.10.0", "0.9.0", 7, Some("only release 0.10.0 and later")),
+        ("0.11.0", "0.10.0", 8, Some("only release 0.11.0 and later")),
     ] {
         workstation.pack_archive(package);
         let checked = workstation.check_upgrade(installed, true, &[("broker-a", 8), ("broker-b", version)]);
@@ -162,14 +160,14 @@ fn a_rollback_ends_at_release_0_10_and_needs_a_group_version_that_it_reads() {
 }
 
 #[test]
-fn no_files_are_installed_beside_programs_whose_defaults_lose_messages() {
+fn no_files_are_installed_beside_programs_before_release_0_11() {
     let workstation = Workstation::with_cluster(HOSTS);
     let install = workstation.read("mq0/install");
     let (functions, _) = install.split_once("\narchive=''").unwrap();
     for (release, certificates_only, is_taken) in [
         ("0.9.0", false, false),
         ("0.9.0", true, true),
-        ("0.10.0", false, true),
+        ("0.10.0", false, false),
         ("0.11.0 0123456789ab", false, true),
     ] {
         workstation.pack_archive(release);
@@ -177,7 +175,7 @@ fn no_files_are_installed_beside_programs_whose_defaults_lose_messages() {
             format!("programs=trireme/lib/trireme certificates_only={certificates_only}; check_release");
         let (is_done, said) = workstation.on_machine(functions, &script, &[]);
         assert_eq!(
-            (is_done, said.contains("need release 0.10.0")),
+            (is_done, said.contains("need release 0.11.0")),
             (is_taken, !is_taken),
             "{release}: {said}"
         );
@@ -187,13 +185,13 @@ fn no_files_are_installed_beside_programs_whose_defaults_lose_messages() {
 /// An upgrade starts the brokers that are down, without the script `start`.
 #[test]
 fn an_upgrade_starts_no_empty_replica_of_a_raft_group_that_has_run_and_is_down() {
-    let functions = "readlink() { echo /opt/trireme/bin/mqbroker; }; systemctl() { :; }; mqbroker() { echo mqbroker 0.9.0; }
+    let functions = "readlink() { echo /opt/trireme/bin/mqbroker; }; systemctl() { :; }; mqbroker() { echo mqbroker 0.11.0; }
         sleep() { SECONDS=99; }; ./start() { (. ./start.sh); }";
     for (has_log, status, is_taken) in [(true, 503, true), (false, 200, true), (false, 503, false)] {
         let workstation = Workstation::with_cluster(HOSTS);
         workstation.finish();
         workstation.init("");
-        workstation.pack_archive("0.10.0");
+        workstation.pack_archive("0.12.0");
         fs::write(workstation.path("../start.sh"), workstation.start_script(has_log, status)).unwrap();
         let upgrade = workstation.read("mq0/upgrade").replace("/etc/default/mqbroker", "/dev/null");
         let (is_done, said) = workstation.on_machine(functions, &upgrade, &["archive", "--check"]);
