@@ -117,7 +117,8 @@ impl Workstation {
             "0.7.0" => include_bytes!("init_cluster_0.7.0.tar.gz"),
             "0.8.0" => include_bytes!("init_cluster_0.8.0.tar.gz"),
             "0.9.0" => include_bytes!("init_cluster_0.9.0.tar.gz"),
-            _ => include_bytes!("init_cluster_0.10.0.tar.gz"),
+            "0.10.0" => include_bytes!("init_cluster_0.10.0.tar.gz"),
+            _ => include_bytes!("init_cluster_0.11.0.tar.gz"),
         };
         fs::write(home.join("archive"), archive).unwrap();
         assert!(Command::new("tar").args(["-xzf", "archive"]).current_dir(home).status().unwrap().success());

@@ -18,7 +18,7 @@ fn a_directory_of_an_earlier_release_gets_todays_files_and_grows_with_the_same_s
     for (release, directory) in ["0.6.0", "0.7.0", "0.8.0"]
         .into_iter()
         .flat_map(|release| [(release, "virtual-ip"), (release, "load-balancer")])
-        .chain([("0.9.0", "virtual-ip"), ("0.10.0", "virtual-ip")])
+        .chain(["0.9.0", "0.10.0", "0.11.0"].map(|release| (release, "virtual-ip")))
     {
         for options in ["", "--groups 3", "--load-balancer lb2", SECOND_SITE] {
             let workstation = Workstation::of_release(release, directory);
