@@ -13,6 +13,7 @@ use protocol::header::ConsumerSendMsgBackRequestHeader;
 use protocol::topic::DEAD_LETTERS_GROUP;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 use runtime::{Clock, Runtime, SystemClock};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -559,34 +560,95 @@ fn each_cause_fires_one_alert_with_three_consoles() {
     run_promtool(&tests).unwrap_or_else(|said| panic!("{said}"));
 }
 
-#[test]
-#[ignore = "needs promtool; .ci/run installs it"]
-fn the_dashboard_counts_the_first_dead_letter_of_each_process_and_none_twice() {
-    let dashboard: serde_json::Value =
+/// The panels of the dashboard.
+fn panels() -> Vec<Value> {
+    let dashboard: Value =
         serde_json::from_slice(&std::fs::read(file("dashboard.json")).expect("readable")).expect("JSON");
-    let mut panels = dashboard["panels"].as_array().expect("panels").iter();
-    let panel = panels.find(|panel| panel["title"] == "Dead-lettered in 24 h").expect("the panel");
-    let query = panel["targets"][0]["expr"]
-        .as_str()
-        .expect("a query")
-        .replace("$cluster", ".*")
-        .replace("$broker", ".*")
-        // promtool loads 10,000 samples at most, which the steps of a day exceed.
-        .replace("[1d:", "[1h:");
-    // A sample a minute. The scrape of minute 15 fails, and the broker restarts in minute 26.
-    let series = [
-        ("rocketmq_send_to_dlq_messages_total", "_x10 1x4 stale 1x4 3x4 stale _x3 1x9"),
-        ("rocketmq_broker_start_timestamp_seconds", "0x14 stale 0x9 stale 1600x12"),
-    ];
-    let series = series.map(
-        |(name, values)| serde_json::json!({"series": format!("{name}{{instance='a'}}"), "values": values}),
-    );
-    let expected = [("9m", 0), ("11m", 1), ("20m", 1), ("25m", 3), ("35m", 4)].map(|(time, value)| {
-        serde_json::json!({"expr": query, "eval_time": time, "exp_samples": [{"labels": "{}", "value": value}]})
+    dashboard["panels"].as_array().expect("panels").clone()
+}
+
+fn panel(title: &str) -> Value {
+    panels().into_iter().find(|panel| panel["title"] == title).expect("the panel")
+}
+
+/// Fails unless the panel's last query has these values at these times. The series have a sample a minute.
+fn assert_shows(title: &str, series: &[(&str, &str)], expected: &[(&str, Option<u32>)]) {
+    let query =
+        panel(title)["targets"].as_array().and_then(|targets| targets.last()).expect("a query")["expr"]
+            .as_str()
+            .expect("a text")
+            .replace("$cluster", ".*")
+            .replace("$broker", ".*")
+            // promtool loads 10,000 samples at most, which the steps of a day exceed.
+            .replace("[1d:", "[1h:");
+    let series = series
+        .iter()
+        .map(|(name, values)| json!({"series": format!("{name}{{instance='a'}}"), "values": values}));
+    let expected = expected.iter().map(|(time, value)| {
+        let samples = Vec::from_iter(value.map(|value| json!({"labels": "{}", "value": value})));
+        json!({"expr": format!("round({query})"), "eval_time": time, "exp_samples": samples})
     });
-    let test = serde_json::json!({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": expected}]});
+    let (series, expected) = (Vec::from_iter(series), Vec::from_iter(expected));
+    let test = json!({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": expected}]});
     let directory = TempDir::new().expect("a directory");
     let path = directory.path().join("test.yml");
     std::fs::write(&path, test.to_string()).expect("written");
     run_promtool(&path).unwrap_or_else(|said| panic!("{said}"));
+}
+
+const DEAD_LETTERS: &str = "rocketmq_send_to_dlq_messages_total";
+const STARTED: &str = "rocketmq_broker_start_timestamp_seconds";
+
+#[test]
+#[ignore = "needs promtool; .ci/run installs it"]
+fn the_dashboard_counts_the_first_dead_letter_of_each_process_and_none_twice() {
+    // The scrape of minute 15 fails, and the broker restarts in minute 26.
+    let series =
+        [(DEAD_LETTERS, "_x10 1x4 stale 1x4 3x4 stale _x3 1x9"), (STARTED, "0x14 stale 0x9 stale 1600x12")];
+    let expected = [("9m", 0), ("11m", 1), ("20m", 1), ("25m", 3), ("35m", 4)];
+    assert_shows("Dead-lettered in 24 h", &series, &expected.map(|(time, count)| (time, Some(count))));
+    let series = [(DEAD_LETTERS, "_x20 600x20"), (STARTED, "0x40")];
+    assert_shows("Retried and dead-lettered", &series, &[("19m", None), ("21m", Some(2)), ("30m", Some(0))]);
+}
+
+#[test]
+#[ignore = "needs promtool; .ci/run installs it"]
+fn the_dashboard_counts_across_a_failed_scrape_and_shows_no_rate_in_an_outage() {
+    // The scrape of minute 15 fails, and the broker is down from minute 21 on.
+    let started = (STARTED, "0x14 stale 0x4 stale");
+    assert_shows(
+        "Dead-lettered in 24 h",
+        &[(DEAD_LETTERS, "_x10 1x4 stale 6x4 stale"), started],
+        &[("20m", Some(6))],
+    );
+    let sent = ("rocketmq_messages_in_total", "0+600x14 stale 9600+600x4 stale");
+    assert_shows("Messages in / s", &[sent, started], &[("14m30s", Some(10)), ("25m", None)]);
+}
+
+#[test]
+fn each_stat_of_the_dashboard_shows_the_present_in_a_colour_that_fits() {
+    for stat in panels().iter().filter(|panel| panel["type"] == "stat") {
+        let title = &stat["title"];
+        assert!(
+            stat["targets"].as_array().expect("queries").iter().all(|query| query["instant"] == true),
+            "{title}"
+        );
+        // Without thresholds, Grafana shows every value below 80 in green.
+        let has_thresholds = stat["fieldConfig"]["defaults"]["thresholds"].is_object();
+        assert!(has_thresholds || stat["options"]["colorMode"] == "none", "{title}");
+    }
+    for (title, harmless, bad) in [
+        ("Max consumer lag time", 100.0, 3_600_000.0),
+        ("Fullest disk", 0.2, 0.99),
+        ("Disk full in", 1e9, 60.0),
+        ("Availability in 30 days", 1.0, 0.5),
+    ] {
+        let stat = panel(title);
+        let steps = stat["fieldConfig"]["defaults"]["thresholds"]["steps"].as_array().expect("steps");
+        let colour = |value: f64| {
+            let step = steps.iter().rfind(|step| step["value"].as_f64().is_none_or(|from| from <= value));
+            step.and_then(|step| step["color"].as_str())
+        };
+        assert_eq!([harmless, bad].map(colour), [Some("green"), Some("red")], "{title}");
+    }
 }
