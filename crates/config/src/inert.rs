@@ -174,6 +174,15 @@ mod tests {
     }
 
     #[test]
+    fn no_key_of_rocketmq_is_unknown() {
+        let (config, inert) = (crate::Config::default(), inert_keys());
+        let defaults = Properties::parse(crate::moving::ROCKETMQ_DEFAULTS).unwrap();
+        let keys = defaults.iter().map(|(key, _)| key);
+        let unknown = Vec::from_iter(keys.filter(|key| config.value(key).is_none() && !inert.contains(key)));
+        assert_eq!(unknown, [""; 0]);
+    }
+
+    #[test]
     fn a_key_blocks_a_move_only_where_clients_would_notice() {
         let found = |key, value, version| blockers(&Properties::from_iter([(key, value)]), version).len();
         for (key, matters, _) in BLOCKERS {

@@ -155,6 +155,13 @@ mod tests {
     }
 
     #[test]
+    fn a_key_that_rocketmq_5_5_1_has_added_is_a_difference_only_if_it_is_set() {
+        assert_eq!(found("batchDeleteTopicMaxRate=10.0\nmetricsExportOtelMemoryMode=IMMUTABLE_DATA"), []);
+        let expected = "batchDeleteTopicMaxRate=2.0 has no effect in Trireme".to_owned();
+        assert_eq!(found("batchDeleteTopicMaxRate=2.0"), [(Level::Difference, expected)]);
+    }
+
+    #[test]
     fn a_value_that_loses_messages_is_named_with_what_it_loses() {
         for setting in ["flushDiskType=ASYNC_FLUSH", "cleanFileForciblyEnable=true", "fileReservedTime=48"] {
             let [(Level::Note, message)] = &found(setting)[..] else { panic!("one note for {setting}") };
