@@ -111,6 +111,10 @@ fn dead_letters(exam: &mut Exam<'_>, group: &str, all: &[&Parked]) {
         .mqadmin("deadLetters", &[("-g", &group)]);
 }
 
+/// Why a producer that is sending may still count as not connected. These are bugs of the clients.
+const RECONNECTING_PRODUCERS: &str = "after a broker restart, a gRPC producer can send and still get no checks: those for Go and Python \
+                                      for five minutes or more, and those for C# and Rust until they restart";
+
 fn transactions(exam: &mut Exam<'_>, broker: &Broker, open: &OpenTransactions) {
     if open.age_ms < exam.patience_ms / 2 {
         return;
@@ -132,7 +136,8 @@ fn transactions(exam: &mut Exam<'_>, broker: &Broker, open: &OpenTransactions) {
         let is_certain =
             open.age_ms >= exam.patience_ms * 7 / 4 && !has_failed_over && !exam.is_settling(broker);
         exam.add(Warning.once(is_certain), "open-transactions", subject, format!("{facts}; no producer of group {group} is connected"))
-            .advice(format!("consumers get these messages only after a commit. Start a producer of group {group} with a transaction checker. The broker asks a remoting producer only after it has sent a message."));
+            .evidence(RECONNECTING_PRODUCERS)
+            .advice(format!("consumers get these messages only after a commit. Start a producer of group {group} with a transaction checker, or restart one that is running. The broker asks a remoting producer only after it has sent a message."));
     } else if open.age_ms >= exam.patience_ms * 6 {
         exam.add(Warning, "open-transactions", subject, format!("{facts}; the producers of group {group} neither commit nor roll back"))
             .advice("their transaction checker fails or returns UNKNOWN. After transactionCheckMax checks the broker stops asking.")

@@ -1,6 +1,6 @@
 //! The rules about messages that wait or do not arrive.
 
-use diagnostics::LateCommit;
+use diagnostics::{LateCommit, OpenTransactions};
 
 use super::*;
 
@@ -58,4 +58,15 @@ fn the_group_that_has_lost_its_consumers_last_comes_first() {
     });
     let groups = Vec::from_iter(found.iter().filter_map(|finding| finding.group.as_deref()));
     assert_eq!(groups, ["new", "older", "abandoned"]);
+}
+
+#[test]
+fn open_transactions_without_a_producer_name_the_clients_that_reconnect_late() {
+    let found = findings(|broker| {
+        let open = OpenTransactions { count: 1, age_ms: 60_000, ..OpenTransactions::default() };
+        broker.tables.as_mut().unwrap().messages.transactions.push(open);
+    });
+    let [finding] = &found[..] else { panic!("one finding: {found:?}") };
+    assert_eq!((finding.severity, finding.rule), (Warning, "open-transactions"));
+    assert!(finding.evidence[0].contains("Go and Python") && finding.advice.contains("restart"), "{finding}");
 }
