@@ -14,6 +14,7 @@ use std::time::Duration;
 use clap::Parser;
 use daemon::command::{self, ServerOptions, say};
 use daemon::notify::Watchdog;
+use daemon::suggestion::nearest_of_each;
 use daemon::{Bound, Shutdown};
 use futures_util::future::{join_all, try_join_all};
 use net::Environment;
@@ -317,7 +318,9 @@ fn load(
             say(&format!("# the gRPC port stays closed: {}", crate::config::USERS_OF_PROXY));
         }
     }
-    let (config, mut bound) = Config::parse(&properties)?;
+    let (mut config, mut bound) = Config::parse(&properties)?;
+    config.unknown_settings = nearest_of_each(&bound.unknown, &bound.known);
+    config.unknown_settings.extend(proxy.unknown_settings());
     bound.replaced.extend(ignored);
     Ok((config, bound))
 }

@@ -6,7 +6,9 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use daemon::suggestion::nearest_of_each;
 use daemon::{Bound, Properties};
+use diagnostics::UnknownSettings;
 use protocol::json::{Json, Value};
 
 use crate::config::{Config, json_file};
@@ -136,6 +138,13 @@ impl ProxyFile {
         Err(BrokerError::ProxyFile { path: self.path.clone(), reason })
     }
 
+    /// The unknown keys, each with the nearest key of this file. A broker's keys are no candidates: they have no effect here.
+    pub(crate) fn unknown_settings(&self) -> UnknownSettings {
+        let renamed = RENAMED.map(|(theirs, _)| theirs);
+        let known = [&OF_ENDPOINT[..], &SHARED, &OF_PROXY, &ASK_FOR_USERS, &renamed].concat();
+        nearest_of_each(&self.unknown, &known)
+    }
+
     /// Adds the keys that have no effect in a broker, or in `mqproxy`, to those that are logged.
     pub(crate) fn report(&self, bound: &mut Bound, is_broker: bool) {
         let of_proxy =
@@ -193,6 +202,14 @@ mod tests {
         let taken = ["grpcServerPort", "namesrvAddr", "maxMessageSize"].map(|key| own.get(key));
         assert_eq!(taken, [Some("9081"), Some("own:9876"), None]);
         assert!(ProxyFile::parse(b"grpcServerPort=1").is_err());
+    }
+
+    #[test]
+    fn only_a_key_of_the_file_is_suggested_for_an_unknown_one() {
+        let file = ProxyFile::parse(br#"{"grpcServerPrt": 1, "metricsPromExporterPort": 5557}"#).unwrap();
+        let unknown = file.unknown_settings();
+        assert_eq!(unknown["grpcServerPrt"].as_deref(), Some("grpcServerPort"));
+        assert_eq!(unknown["metricsPromExporterPort"], None, "a real key of RocketMQ's proxy");
     }
 
     #[test]

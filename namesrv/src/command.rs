@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use clap::Parser;
 use daemon::command::{self, ServerOptions, say};
+use daemon::suggestion::nearest_of_each;
 use daemon::{Bound, Shutdown};
 use disk::RealDisk;
 use net::Network;
@@ -79,6 +80,7 @@ fn load(arguments: &Arguments) -> Result<(Config, Bound), NamesrvError> {
     let ignored = daemon::tls::complete(&mut properties)?;
     let mut bound = config.update(&properties)?;
     bound.replaced.extend(ignored);
+    config.unknown_settings = nearest_of_each(&bound.unknown, &bound.known);
     if let Some(file) = file {
         config.namesrv.config_store_path = file.display().to_string();
     }

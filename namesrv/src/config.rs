@@ -11,6 +11,7 @@ use daemon::config::{effective, host_ip};
 use daemon::home::OF_NAMESRV;
 use daemon::tls::TlsKeys;
 use daemon::{Binding, Bound, DaemonError, Millis, Properties, Protection, Seconds, Section};
+use diagnostics::UnknownSettings;
 use net::TrustedProxies;
 
 use crate::guard::GuardKeys;
@@ -145,6 +146,8 @@ pub struct Config {
     pub tls: TlsKeys,
     /// Who may change something.
     pub guard: GuardKeys,
+    /// The unknown keys that the name server was started with. Only the command line sets it.
+    pub unknown_settings: UnknownSettings,
 }
 
 impl Config {

@@ -157,6 +157,7 @@ impl State {
             requires_tls: config.tls.mode == TlsServerMode::Enforcing,
             certificates: used.chain(status.errors.into_iter().map(Certificate::unusable)).collect(),
             failing_tasks: Vec::from_iter(self.group_file.failure(self.runtime.now())),
+            unknown_settings: config.unknown_settings.clone(),
         }
     }
 

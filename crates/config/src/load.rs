@@ -7,6 +7,7 @@ use crate::peers::mistyped;
 use crate::{AuthKeys, BrokerKeys, BrokerRole, Identity, MetricsExporter, RaftKeys, StoreKeys, TieredKeys};
 use daemon::tls::TlsKeys;
 use daemon::{Binding, Bound, ByteCount, DaemonError, Hours, Properties, Protection, Section};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// The first words of the broker's and the store's keys that each replica of a group has for itself: names, addresses, ports, paths, the
@@ -61,6 +62,8 @@ pub struct Config {
     pub brokers_in_process: usize,
     /// The options with which an operator runs `mqbroker` on this store; `None` for the packaged service. Only the command line sets it.
     pub start_options: Option<Vec<String>>,
+    /// The unknown keys that the broker was started with, each with the nearest known one. Only the command line sets it.
+    pub unknown_settings: BTreeMap<String, Option<String>>,
 }
 
 impl Default for Config {
@@ -75,6 +78,7 @@ impl Default for Config {
             reserved_at_least: Some(StoreKeys::default().file_reserved),
             brokers_in_process: 1,
             start_options: None,
+            unknown_settings: BTreeMap::new(),
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The name that an operator probably meant. Pure.
 
+use std::collections::BTreeMap;
+
 /// The candidate that differs from `typed` by a few characters, or else the shortest that contains it.
 pub fn nearest<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let typed = typed.to_lowercase();
@@ -10,6 +12,12 @@ pub fn nearest<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -
         (edits <= edits_max || (typed.len() >= 4 && lower.contains(&typed))).then_some((edits, candidate))
     });
     ranked.min().map(|(_, candidate)| candidate)
+}
+
+/// Each of the `unknown` names, with the [`nearest`] candidate if there is one.
+pub fn nearest_of_each(unknown: &[String], candidates: &[&str]) -> BTreeMap<String, Option<String>> {
+    let suggestion = |name: &str| nearest(name, candidates.iter().copied()).map(str::to_owned);
+    unknown.iter().map(|name| (name.clone(), suggestion(name))).collect()
 }
 
 /// The end of an error's text that names the nearest candidate; empty without one.

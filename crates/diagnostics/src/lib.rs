@@ -34,7 +34,7 @@ mod usage;
 pub use late_commit::LateCommit;
 pub use parked::{Parked, ParkedTransaction, ParkedTransactions};
 pub use refusals::{Refusal, RefusalKind, Refusals, Refused};
-pub use server::{Certificate, FailingTask, NameServerFacts};
+pub use server::{Certificate, FailingTask, NameServerFacts, UnknownSettings};
 pub use tiered::TieredChange;
 pub use undelivered::{GroupLag, GroupsByTopic, Undelivered};
 pub use usage::{USAGE, USAGE_SCAN_ID, Usage, UsageQuery};
@@ -60,6 +60,8 @@ facts! {
         overridden_settings: BTreeMap<String, Overridden>,
         /// The settings that were changed at run time, and take effect at its next startup.
         pending_settings: BTreeSet<String>,
+        /// The keys of its configuration that it does not know.
+        unknown_settings: UnknownSettings,
         /// The user as which it signs its requests to other servers.
         inner_user: Option<String>,
         /// Whether that user has another password than the one in this broker's configuration.

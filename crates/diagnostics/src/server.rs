@@ -1,6 +1,11 @@
 //! The facts of a name server, and those that it has in common with a broker.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+
+/// The unknown keys that a server was started with, each with the known key that is spelled most like it, if any.
+pub type UnknownSettings = BTreeMap<String, Option<String>>;
 
 facts! {
     /// The facts of one name server.
@@ -15,6 +20,8 @@ facts! {
         certificates: Vec<Certificate>,
         /// Its background work that keeps failing.
         failing_tasks: Vec<FailingTask>,
+        /// The keys of its configuration that it does not know.
+        unknown_settings: UnknownSettings,
     }
 
     /// Work that a server repeats until it succeeds.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use daemon::command::{self, ServerOptions, say};
+use daemon::suggestion::nearest_of_each;
 use daemon::tls::{TlsEnable, TlsFiles, TlsKeys, TlsServerMode};
 use daemon::{Bound, Shutdown, Tasks};
 use net::Network;
@@ -76,6 +77,7 @@ fn serve(arguments: &Arguments) -> Result<(), ConsoleError> {
         let (shutdown, tasks) = (Shutdown::on_signals()?, Tasks::new());
         let console =
             Console::start(&config.console.namesrv_addr, tls.client().cloned(), config.credentials());
+        *console.watched.unknown_settings.write() = nearest_of_each(&bound.unknown, &bound.known);
         watch::start(&console, &tasks);
         if config.console.probe {
             probe::start(&console, &tasks)?;

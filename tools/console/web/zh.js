@@ -696,6 +696,7 @@ export const RULES = {
   "group-address": "Raft 组地址异常",
   "setting-overridden": "配置被覆盖",
   "setting-pending": "配置等待重启",
+  "setting-unknown": "未知配置项",
   "incomplete": "检查不完整",
 };
 

@@ -64,6 +64,7 @@ fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader
         other_refusals,
         overridden_settings: parts.shared_config.overridden(),
         pending_settings: parts.pending_settings.lock().clone(),
+        unknown_settings: parts.config.get().unknown_settings.clone(),
         inner_user: parts.config.get().auth.inner_user().map(|user| user.username),
         inner_password_differs: parts.guard.as_ref().is_some_and(|guard| guard.inner_password_differs()),
         producer_groups: parts.questions.reachable_groups().into_iter().collect(),

@@ -167,8 +167,9 @@ fn merged<'a>(all: impl IntoIterator<Item = &'a Finding>) -> Vec<Merged> {
 /// Checks the cluster until it is dropped.
 pub(crate) async fn watch(console: &Console) {
     let name_servers = console.session.name_servers().ok().map(|addresses| addresses.join(";"));
-    let options = Options { name_servers, ..Options::default() };
     let watched = &console.watched;
+    let console_unknown_settings = watched.unknown_settings.read().clone();
+    let options = Options { name_servers, console_unknown_settings, ..Options::default() };
     loop {
         let (at, began, last) = (now_ms(), Instant::now(), watched.last_checkup.read().clone());
         let snapshot = collect(&console.session, &options, last.as_ref().map(|last| &last.snapshot)).await;

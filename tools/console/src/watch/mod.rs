@@ -64,6 +64,8 @@ pub(crate) struct Watched {
     pub checkup: RwLock<Option<Arc<checkup::Checkup>>>,
     /// The last findings, however old; `None` until the first checkup has ended.
     pub last_checkup: RwLock<Option<Arc<checkup::Checkup>>>,
+    /// The unknown keys of the console's own configuration, which each checkup reports.
+    pub unknown_settings: RwLock<diagnostics::UnknownSettings>,
     checkup_pace: age::Pace,
     attention: age::Attention,
     /// Signals new results of `brokers`, `checkup` and `groups`.

@@ -6,6 +6,7 @@ use client::{Client, ClientConfig, Message, Producer, ProducerConfig};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::console_findings::metrics;
 use crate::ports::free_port;
 use crate::servers::Servers;
 
@@ -61,6 +62,36 @@ fn a_broker_that_keeps_crashing_is_flapping_and_one_that_keeps_being_restarted_i
         matches!(findings, [one] if one["rule"] == "broker-flapping" && one["severity"] == "warning"
             && one["broker"] == "broker-a" && one["summary"].as_str().unwrap().starts_with("dropped out 3 times"))
     });
+}
+
+#[test]
+fn a_mistyped_key_of_any_server_is_a_warning_and_a_key_of_rocketmq_is_none() {
+    let mut servers = Servers::start_with("orderMesageEnable=true\nserverWorkerThreads=8");
+    servers.broker(
+        "broker-a",
+        "brokerIP1=127.0.0.1\nmaxMesageSize=1024\nmapedFileSizeCommitLog=1\nwriteWithoutMmap=true",
+    );
+    let expected = [
+        "the unknown key maxMesageSize has no effect; did you mean maxMessageSize?",
+        "the unknown key orderMesageEnable has no effect; did you mean orderMessageEnable?",
+    ];
+    until(&servers, |findings| {
+        let unknown = findings.iter().filter(|one| one["rule"] == "setting-unknown");
+        unknown.map(|one| one["summary"].as_str().unwrap()).eq(expected)
+    });
+
+    let port = free_port();
+    let exporter = format!(
+        "metricsExporterType=PROM\nmetricsPromExporterHost=127.0.0.1\nmetricsPromExporterPort={port}"
+    );
+    servers.console("console", &format!("{exporter}\nprobeEnabled=true"));
+    let began = Instant::now();
+    // Findings with the same labels share a series, and the name server's has these labels too.
+    let is_of_two_servers = |line: &str| line.contains("setting-unknown") && line.ends_with(" 2.0");
+    while !metrics(port).lines().any(is_of_two_servers) {
+        assert!(began.elapsed() < WAIT_MAX, "{}", metrics(port));
+        std::thread::sleep(Duration::from_millis(250));
+    }
 }
 
 /// Starts the processes n0, n1 and n2, each with a replica of broker-a and one of broker-b.

@@ -24,8 +24,13 @@ pub struct Servers {
 
 impl Servers {
     pub fn start() -> Self {
+        Self::start_with("")
+    }
+
+    /// Starts the name server with further settings.
+    pub fn start_with(settings: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let settings = format!("kvConfigPath={}", directory.path().join("kv.json").display());
+        let settings = format!("kvConfigPath={}\n{settings}", directory.path().join("kv.json").display());
         let mut servers = Self { directory, name_server: String::new(), children: BTreeMap::new() };
         servers.name_server = servers.run("namesrv", "namesrv", &settings, "boot success").to_string();
         servers

@@ -20,6 +20,7 @@ mod settings;
 mod standbys;
 mod tiered;
 mod topics;
+mod unknown_settings;
 mod waits;
 
 use std::cmp::Reverse;
@@ -27,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
 
-use diagnostics::{Consumer, Progress};
+use diagnostics::{Consumer, Progress, UnknownSettings};
 use protocol::topic;
 
 use super::finding::{Finding, Severity, Subject};
@@ -42,12 +43,18 @@ pub struct Options {
     pub patience: Duration,
     /// The name servers for `-n` in suggested commands, if these need the option.
     pub name_servers: Option<String>,
+    /// The unknown settings of the console that applies the rules. No request can reach a console to fetch them.
+    pub console_unknown_settings: UnknownSettings,
 }
 
 impl Default for Options {
     fn default() -> Self {
         // Java's consumers wait 15 s in a pull and commit their offsets every 5 s.
-        Self { patience: Duration::from_secs(20), name_servers: None }
+        Self {
+            patience: Duration::from_secs(20),
+            name_servers: None,
+            console_unknown_settings: UnknownSettings::new(),
+        }
     }
 }
 
@@ -78,6 +85,7 @@ pub fn examine(snapshot: &Snapshot, options: &Options) -> Vec<Finding> {
     lag::check(&mut exam);
     messages::check(&mut exam);
     settings::check(&mut exam);
+    unknown_settings::check(&mut exam, &options.console_unknown_settings);
     refusals::check(&mut exam);
     exam.findings.iter_mut().for_each(|finding| finding.adapt_to_pods(snapshot.is_in_pod));
     finish(exam.findings, options)

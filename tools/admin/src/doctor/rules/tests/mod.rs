@@ -4,6 +4,7 @@ mod messages;
 mod pods;
 mod slow_disks;
 mod tiered_storage;
+mod unknown_settings;
 
 use diagnostics::{
     Departed, Diagnostics, Messages, QueueLag, Refusal, RefusalKind, Throughput, Tiered, TopicUse,
