@@ -7,5 +7,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    daemon::version::set_commit(daemon::version::commit_id!());
     broker::run_command(std::env::args_os())
 }

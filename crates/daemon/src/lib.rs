@@ -34,6 +34,7 @@ pub mod suggestion;
 mod tasks;
 pub mod tls;
 mod trusted_proxies;
+pub mod version;
 
 pub use byte_size::byte_size;
 pub use config::{Binding, Bound, ByteCount, Flag, Hours, Key, Millis, Seconds, Section, Value};

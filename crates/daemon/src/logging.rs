@@ -53,7 +53,7 @@ impl LogTarget {
     }
 }
 
-/// Starts logging for the whole process.
+/// Starts logging for the whole process. The first line has the version and the commit.
 pub fn start(target: LogTarget) -> Result<(), DaemonError> {
     let filter = filter()?;
     let is_file = target != LogTarget::Stderr;
@@ -72,6 +72,7 @@ pub fn start(target: LogTarget) -> Result<(), DaemonError> {
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
     lines.with_writer(Guarded::new(move || log)).try_init().map_err(|_| DaemonError::LogStarted)?;
     std::panic::set_hook(Box::new(move |panic| report_panic(panic, is_file)));
+    tracing::info!("starting {}", crate::version::describe());
     Ok(())
 }
 

@@ -76,6 +76,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
+    daemon::version::set_commit(daemon::version::commit_id!());
     if let Some(status) = programs::run_by_name() {
         return status;
     }

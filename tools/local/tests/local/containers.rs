@@ -86,12 +86,12 @@ fn a_closed_server_ends_where_its_image_asks_for_that() {
 }
 
 #[test]
-fn the_log_begins_with_who_is_served_and_has_no_harmless_word() {
+fn the_log_begins_with_the_version_and_who_is_served_and_has_no_harmless_word() {
     let home = tempfile::tempdir().unwrap();
     for name in ["mqnamesrv", "mqbroker"] {
         let words = ["sh", &format!("./{name}"), "openToAll=true", "--set=noSuchKey=1"];
         let (has_started, log) = outcome(server(name, home.path()).args(words));
-        assert!(has_started && log.lines().next().unwrap().contains("serves only its own machine"), "{log}");
+        assert!(has_started && log.lines().nth(1).unwrap().contains("serves only its own machine"), "{log}");
         let ignored = Vec::from_iter(log.lines().filter(|line| line.contains("ignoring an argument")));
         assert!(
             matches!(ignored[..], [line] if line.contains("openToAll=true") && line.contains("--set")),

@@ -3,6 +3,8 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use crate::servers::Servers;
+
 const OTHERS: [&str; 7] =
     ["mqnamesrv", "mqbroker", "mqproxy", "mqconsole", "mqadmin", "mqshutdown", "mqbench"];
 
@@ -45,4 +47,23 @@ fn only_mqadmin_reads_the_home_directory_and_its_error_names_the_file() {
     assert!(String::from_utf8_lossy(&failed.stderr).contains(file.to_str().unwrap()), "{failed:?}");
     let local = run("mqlocal", &["mqadmin"]);
     assert!(local.status.success(), "{local:?}");
+}
+
+#[test]
+fn the_first_line_of_each_log_has_the_version_and_the_commit() {
+    let mut servers = Servers::start();
+    servers.broker("broker-a", "");
+    servers.console("console", "");
+    for name in ["namesrv", "broker-a", "console"] {
+        let log = servers.log(name);
+        let start = format!("starting Trireme {} (commit ", env!("CARGO_PKG_VERSION"));
+        let (_, commit) = log.lines().next().unwrap().split_once(&start).unwrap_or_else(|| panic!("{log}"));
+        let commit = commit.trim_end_matches(')');
+        // HEAD may have moved since the build, so only the form is compared.
+        if std::fs::exists(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.git")).unwrap() {
+            assert!(commit.len() == 12 && u64::from_str_radix(commit, 16).is_ok(), "{commit}");
+        } else {
+            assert_eq!(commit, "unknown");
+        }
+    }
 }
