@@ -114,7 +114,7 @@ fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
         command::print_warnings(&bound);
         for start @ Start { config, .. } in &starts {
             check_accounts(start)?;
-            config.protection().warning().iter().for_each(|warning| say(&format!("# {warning}")));
+            config.protection().notice().iter().for_each(|notice| say(&format!("# {notice}")));
             say(config.effective(&config.identity(), important_only).to_text().trim_end());
         }
         return Ok(());
@@ -131,10 +131,22 @@ fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
         .begin_start("broker", log_directory, &protections, &bound)
         .map_err(BrokerError::from)?;
     starts.iter().for_each(|start| log_store(&start.config));
-    for advice in starts.iter().filter_map(|start| reachability::advice(&start.config, Environment::here())) {
+    starts.iter().for_each(|start| log_reachability(&start.config));
+    // With --enable-proxy, RocketMQ reports the broker's startup in the proxy's log too.
+    let logs: &[&str] = if arguments.enable_proxy { &["broker", "proxy"] } else { &["broker"] };
+    Ok(threads.block_on(run_all(starts, logs))?)
+}
+
+/// Logs which clients cannot reach the advertised address.
+fn log_reachability(config: &Config) {
+    let environment = Environment::here();
+    let Some(advice) = reachability::advice(config, environment) else { return };
+    // A compose file works with the container's address for other containers, and with the loopback address for its host.
+    if environment == Environment::Container {
+        tracing::info!("{advice}");
+    } else {
         tracing::warn!("{advice}");
     }
-    Ok(threads.block_on(run_all(starts))?)
 }
 
 /// Refuses the accounts that would stop the start. `-p` also runs on machines that do not have their file.
@@ -174,8 +186,8 @@ pub(crate) fn network_threads() -> Result<tokio::runtime::Runtime, BrokerError> 
 }
 
 /// Runs all brokers of this process until a signal arrives. They start and stop concurrently, so that none waits for another's
-/// group.
-async fn run_all(starts: Vec<Start>) -> Result<(), BrokerError> {
+/// group. `logs` names RocketMQ's log files that report the startup.
+async fn run_all(starts: Vec<Start>, logs: &[&str]) -> Result<(), BrokerError> {
     let shutdown = Shutdown::on_signals()?;
     for warning in starts.iter().filter_map(|start| start.config.tiered.warning()) {
         tracing::warn!("{warning}");
@@ -198,7 +210,7 @@ async fn run_all(starts: Vec<Start>) -> Result<(), BrokerError> {
     reports.abort();
     let _watches =
         brokers.iter().map(|broker| StoreWatch::start(broker.parts())).collect::<Result<Vec<_>, _>>()?;
-    brokers.iter().for_each(announce);
+    brokers.iter().for_each(|broker| announce(broker, logs));
     daemon::notify::ready();
     let probe = || join_all(brokers.iter().map(|broker| liveness::probe(broker.parts())));
     watchdog.during(shutdown.requested(), probe).await;
@@ -220,14 +232,17 @@ async fn report_long_start() {
 }
 
 /// Prints the line that start scripts wait for.
-fn announce(broker: &Broker) {
+fn announce(broker: &Broker, logs: &[&str]) {
     let (name, address) = (&broker.identity().broker, &broker.identity().advertised);
     if let Some(needs) = broker.needs_operator() {
         return say(&format!("The broker[{name}, {address}] is running but cannot serve clients: {needs}"));
     }
     let servers = &broker.parts().config.get().broker.namesrv_addr;
     let servers = if servers.is_empty() { String::new() } else { format!(" and name server is {servers}") };
-    say(&format!("The broker[{name}, {address}] boot success. serializeType=JSON{servers}"));
+    command::announce(
+        logs,
+        &format!("The broker[{name}, {address}] boot success. serializeType=JSON{servers}"),
+    );
 }
 
 /// One start for each file; without a file one with the defaults.

@@ -68,7 +68,7 @@ fn import(arguments: &Arguments) -> Result<(), BrokerError> {
     daemon::tls::complete(&mut properties)?;
     let settings = Settings::parse(properties)?;
     let Start { config, disk, runtime, network, .. } = Start::new(settings.config.clone());
-    config.protection().warning().iter().for_each(|warning| say(&format!("# {warning}")));
+    config.protection().notice().iter().for_each(|notice| say(&format!("# {notice}")));
     let first_user = config
         .auth
         .init_user()

@@ -46,7 +46,7 @@ fn serve(arguments: &Arguments) -> Result<(), BrokerError> {
     let (config, bound) = load(arguments)?;
     if let Some(important_only) = arguments.options.print() {
         command::print_warnings(&bound);
-        config.protection().warning().iter().for_each(|warning| say(&format!("# {warning}")));
+        config.protection().notice().iter().for_each(|notice| say(&format!("# {notice}")));
         let all = config.effective(&config.identity(), important_only);
         say(Properties::from_iter(all.iter().filter(|(key, _)| is_proxy_setting(key))).to_text().trim_end());
         return Ok(());
@@ -57,7 +57,8 @@ fn serve(arguments: &Arguments) -> Result<(), BrokerError> {
         let shutdown = Shutdown::on_signals()?;
         let proxy = Proxy::start(config, Runtime::system(), &Network::default())?;
         // Start scripts wait for RocketMQ's words.
-        say(&format!("rocketmq-proxy startup successfully: serving gRPC on {}", proxy.local_addr()));
+        let line = format!("rocketmq-proxy startup successfully: serving gRPC on {}", proxy.local_addr());
+        command::announce(&["proxy"], &line);
         daemon::notify::ready();
         shutdown.requested().await;
         proxy.stop_unless_hurried(&shutdown).await;

@@ -50,7 +50,7 @@ fn serve(arguments: &Arguments) -> Result<(), NamesrvError> {
     runtime.block_on(other_machines::check(&config, &Network::Tcp, Arc::new(RealDisk)))?;
     if let Some(important_only) = arguments.options.print() {
         command::print_warnings(&bound);
-        config.protection().warning().iter().for_each(|warning| say(&format!("# {warning}")));
+        config.protection().notice().iter().for_each(|notice| say(&format!("# {notice}")));
         say(config.effective(important_only).to_text().trim_end());
         return Ok(());
     }
@@ -63,7 +63,9 @@ fn serve(arguments: &Arguments) -> Result<(), NamesrvError> {
     runtime.block_on(async {
         let shutdown = Shutdown::on_signals()?;
         let server = NameServer::start(config, &Runtime::system(), &Network::Tcp, Arc::new(RealDisk))?;
-        say(&format!("The Name Server boot success. serializeType=JSON, address {}", server.local_addr()));
+        let line =
+            format!("The Name Server boot success. serializeType=JSON, address {}", server.local_addr());
+        command::announce(&["namesrv"], &line);
         daemon::notify::ready();
         shutdown.requested().await;
         server.stop().await;

@@ -3,6 +3,7 @@
 mod body;
 pub(crate) mod group_report;
 mod name_claim;
+mod outage;
 mod registrar;
 mod routes;
 mod wait_report;

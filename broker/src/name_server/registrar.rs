@@ -22,6 +22,7 @@ use runtime::Runtime;
 use super::body::{Encoded, RegistrationBody, Standing};
 use super::group_report::{claim_text, keep_reporting, standbys_text};
 use super::name_claim::NameClaim;
+use super::outage::Outage;
 use crate::config::{Identity, LiveConfig};
 use crate::log::{BrokerLog, Registration};
 use crate::shared_config::SharedConfig;
@@ -178,7 +179,7 @@ impl Registrar {
 
     async fn run(&self, server: &str, shutdown: Shutdown) {
         let mut wishes = self.parts.barrier.wishes();
-        let (mut silent_since, mut known) = (None, None);
+        let (mut outage, mut known) = (Outage::new(self.parts.runtime.now()), None);
         let mut is_listed = false;
         let mut is_known_as_unused = self.parts.barrier.awaits_first_message();
         let mut address = self.parts.config.get().advertised(&self.parts.identity);
@@ -200,7 +201,7 @@ impl Registrar {
             known = registered.as_ref().ok().copied().flatten();
             let is_answering = registered.is_ok();
             is_known_as_unused &= is_unused || !is_answering;
-            self.log_reachability(server, registered.map(drop), &mut silent_since);
+            self.log_reachability(server, registered.map(drop), &mut outage);
             self.parts.barrier.end(server, begun, is_answering);
             let wait = match known {
                 Some(known) => {
@@ -226,27 +227,24 @@ impl Registrar {
     }
 
     /// Logs and records when a name server becomes unreachable, and when that ends.
-    fn log_reachability(
-        &self,
-        server: &str,
-        registered: Result<(), NotRegistered>,
-        silent_since: &mut Option<Instant>,
-    ) {
+    fn log_reachability(&self, server: &str, registered: Result<(), NotRegistered>, outage: &mut Outage) {
         let now = self.parts.runtime.now();
         let failing = &self.parts.stats.history.failing_name_servers;
-        match (registered, *silent_since) {
-            (Err(error), None) => {
-                tracing::warn!(server, %error, "registration at name server failed; retrying every {RETRY:?}");
-                failing.lock().insert(server.to_owned(), (self.parts.runtime.unix_ms(), error.to_string()));
-                *silent_since = Some(now);
-            }
-            (Ok(()), Some(since)) => {
-                let seconds = now.saturating_duration_since(since).as_secs();
-                tracing::info!(server, seconds, "registered at this name server again");
+        let Err(error) = registered else {
+            if let Some(duration) = outage.end(now) {
+                tracing::info!(server, seconds = duration.as_secs(), "registered at this name server again");
                 failing.lock().remove(server);
-                *silent_since = None;
             }
-            (Ok(()), None) | (Err(_), Some(_)) => {}
+            return;
+        };
+        let failure = outage.fail(now);
+        if failure.is_first {
+            failing.lock().insert(server.to_owned(), (self.parts.runtime.unix_ms(), error.to_string()));
+        }
+        if failure.needs_warning {
+            tracing::warn!(server, %error, "registration at name server failed; retrying every {RETRY:?}");
+        } else if failure.is_first {
+            tracing::info!(server, %error, "waiting for the name server; retrying every {RETRY:?}");
         }
     }
 

@@ -220,7 +220,10 @@ fn connections(wanted: usize, open_files: u64) -> (usize, usize) {
     }
     let fast = wanted.min((both / FAST_PORT_PART).max(1));
     let main = wanted.min(both - fast).max(1);
-    if main < wanted {
+    if main < wanted && wanted == Config::default().broker.connections_max {
+        // Many machines allow fewer files than the default needs, and few brokers have that many clients.
+        tracing::info!(connections = main, open_files, "the limit of open files sets the connection limit");
+    } else if main < wanted {
         tracing::warn!(
             connections = main,
             open_files,

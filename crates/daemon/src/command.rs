@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser};
 
+pub use crate::boot_log::announce;
 use crate::config::{Bound, read_file};
 use crate::error::DaemonError;
 use crate::logging::{self, LogTarget};
@@ -79,7 +80,7 @@ impl ServerOptions {
     }
 
     /// Begins the start of the program `mq<name>`, whose servers have these protections. It logs to stderr, or to
-    /// `<directory>/<name>.log` when a directory is named. The first lines say who is served, and the next ones what has no effect.
+    /// `<directory>/<name>.log` when a directory is named. The first lines name the version, who is served, and what has no effect.
     pub fn begin_start(
         &self,
         name: &str,
@@ -92,8 +93,9 @@ impl ServerOptions {
             "" => LogTarget::Stderr,
             directory => LogTarget::file(directory, name),
         })?;
-        for warning in protections.iter().filter_map(|protection| protection.warning()) {
-            tracing::warn!("{warning}");
+        // Neither case is a fault: a closed server is the default, and an open one is its operator's explicit choice.
+        for notice in protections.iter().filter_map(|protection| protection.notice()) {
+            tracing::info!("{notice}");
         }
         for (key, warning) in warnings(bound) {
             tracing::warn!(key, "{warning}");

@@ -2,6 +2,7 @@
 //!
 //! Knows nothing of messages or of the protocol. Used by `namesrv`, `broker` and the programs that start them.
 
+mod boot_log;
 mod byte_size;
 pub mod command;
 pub mod config;

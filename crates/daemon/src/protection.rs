@@ -46,7 +46,7 @@ impl Protection {
     }
 
     /// What the operator of a server without authentication has to know.
-    pub fn warning(self) -> Option<String> {
+    pub fn notice(self) -> Option<String> {
         match self {
             Self::Credentials => None,
             Self::OwnMachine => {

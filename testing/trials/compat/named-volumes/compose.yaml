@@ -7,11 +7,17 @@ services:
     command: sh mqnamesrv
     user: "1000:1000"
     volumes: ["namesrv-logs:/home/rocketmq/logs"]
+    healthcheck:
+      test: grep -q "boot success" ~/logs/rocketmqlogs/namesrv.log
+      interval: 2s
   broker:
     image: apache/rocketmq:5.2.0
     command: sh mqbroker -n namesrv:9876
     user: "1000:1000"
     volumes: ["broker-logs:/home/rocketmq/logs", "broker-store:/home/rocketmq/store"]
+    healthcheck:
+      test: grep -q "boot success" ~/logs/rocketmqlogs/broker.log
+      interval: 2s
 
 volumes:
   namesrv-logs:

@@ -9,13 +9,21 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
+use crate::ports::free_port;
+
 const OPEN: &str = "TRIREME_OPEN_TO_ALL";
 const REFUSE_CLOSED: &str = "TRIREME_REFUSE_CLOSED_START";
+const BOOT_LOGS: &str = "TRIREME_BOOT_LOG_DIRECTORIES";
 
 fn server(name: &str, home: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mqlocal"));
     command.arg0(name).env_clear().env("HOME", home).args(["-n", "127.0.0.1:9"]);
-    command.args(["--set=bindAddress=127.0.0.1", "--set=listenPort=0"]);
+    command.arg("--set=bindAddress=127.0.0.1");
+    if name == "mqproxy" {
+        command.arg(format!("--set=grpcServerPort={}", free_port()));
+    } else {
+        command.arg("--set=listenPort=0");
+    }
     if name == "mqbroker" {
         command.args(["--set=mappedFileSizeCommitLog=8388608", "--set=grpcServerPort=0"]);
     }
@@ -97,6 +105,39 @@ fn the_log_begins_with_the_version_and_who_is_served_and_has_no_harmless_word() 
             matches!(ignored[..], [line] if line.contains("openToAll=true") && line.contains("--set")),
             "{log}"
         );
+    }
+}
+
+#[test]
+fn a_server_that_is_opened_and_starts_before_its_name_server_logs_no_warning() {
+    let home = tempfile::tempdir().unwrap();
+    for name in ["mqnamesrv", "mqbroker", "mqproxy"] {
+        let (has_started, log) = outcome(server(name, home.path()).env(OPEN, "true"));
+        assert!(has_started && log.contains("openToAll=true: any client"), "{log}");
+        // The state of this machine's disk is no subject of this test.
+        assert!(!log.lines().any(|line| line.contains(" WARN ") && !line.contains("disk")), "{log}");
+    }
+}
+
+#[test]
+fn a_health_check_finds_the_startup_in_the_log_files_of_rocketmq() {
+    let containerfile = include_str!("../../../../deploy/container/Containerfile");
+    assert!(containerfile.contains(&format!("{BOOT_LOGS}=/home/rocketmq/logs/rocketmqlogs:")));
+    let home = tempfile::tempdir().unwrap();
+    let (logs, unusable) = (home.path().join("logs/rocketmqlogs"), home.path().join("file"));
+    fs::write(&unusable, "no directory").unwrap();
+    let directories = std::env::join_paths([&unusable, &logs]).unwrap();
+    for (name, file, expected) in [
+        ("mqnamesrv", "namesrv.log", "The Name Server boot success"),
+        ("mqbroker", "broker.log", "] boot success"),
+        ("mqproxy", "proxy.log", "rocketmq-proxy startup successfully"),
+    ] {
+        for starts in 1..=2 {
+            let (has_started, log) = outcome(server(name, home.path()).env(BOOT_LOGS, &directories));
+            assert!(has_started, "{log}");
+            let written = fs::read_to_string(logs.join(file)).unwrap();
+            assert_eq!(written.matches(expected).count(), starts, "{written}");
+        }
     }
 }
 
