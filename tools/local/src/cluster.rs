@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use client::{Admin, Client, ClientConfig, MASTER_ID};
 use daemon::{Properties, Tasks};
+use futures_util::future::join_all;
 use launcher::Process;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
-use tokio::task::JoinSet;
 
 use crate::access::Access;
 use crate::balancer;
 use crate::figures::{self, Figures};
-use crate::layout::{BROKER_NAME, Layout};
+use crate::layout::Layout;
 use crate::process::{self, LAST_LINES, Role};
 use crate::screen::Screen;
 
@@ -24,11 +24,18 @@ const STOP_MAX: Duration = Duration::from_secs(20);
 /// Time between two checks of a condition.
 pub(crate) const GLANCE: Duration = Duration::from_millis(20);
 
+/// One of the cluster's processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Server {
+    NameServer,
+    Broker(usize),
+    Console,
+}
+
 /// A server that ended by itself.
 #[derive(Debug)]
 pub(crate) struct Fallen {
-    /// Which broker; nothing for the name server.
-    pub(crate) broker: Option<usize>,
+    pub(crate) server: Server,
     pub(crate) name: String,
     pub(crate) status: ExitStatus,
     pub(crate) last_words: String,
@@ -133,31 +140,34 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether all brokers answer, and the name server has the route to the leader.
+    /// Whether all brokers answer, and the name server has the route to the leader of each broker name.
     async fn is_ready(&self) -> bool {
         let Ok(info) = self.admin.cluster_info().await else { return false };
-        let Some(addresses) = info.broker_addr_table.get(BROKER_NAME).map(|data| &data.broker_addrs) else {
-            return false;
-        };
-        let seen = self.figures().await;
-        let Some(leader) = figures::leader(&seen) else { return false };
-        seen.iter().all(Option::is_some)
-            && addresses.len() == seen.len()
-            && addresses.get(&MASTER_ID) == Some(&self.layout.brokers[leader].address)
+        let figures = self.figures_of_all().await;
+        self.layout.replicas().into_iter().zip(figures).all(|((name, replicas), seen)| {
+            let (Some(route), Some(leader)) = (info.broker_addr_table.get(name), figures::leader(&seen))
+            else {
+                return false;
+            };
+            seen.iter().all(Option::is_some)
+                && route.broker_addrs.len() == seen.len()
+                && route.broker_addrs.get(&MASTER_ID) == Some(&replicas[leader])
+        })
     }
 
-    /// Each broker's figures; `None` for those that do not respond.
+    /// The figures of the first broker name's processes; `None` for those that do not respond.
     pub(crate) async fn figures(&self) -> Vec<Option<Figures>> {
-        let mut asking = JoinSet::new();
-        for (number, node) in self.layout.brokers.iter().enumerate() {
-            let (admin, address, shape) = (self.admin.clone(), node.address.clone(), self.layout.shape);
-            asking.spawn(async move { (number, figures::ask(&admin, &address, shape).await) });
-        }
-        let mut seen = vec![None; self.layout.brokers.len()];
-        while let Some(Ok((number, figures))) = asking.join_next().await {
-            seen[number] = figures;
-        }
-        seen
+        let (_, replicas) = self.layout.replicas()[0];
+        self.figures_at(replicas).await
+    }
+
+    /// Like [`Self::figures`], for each broker name.
+    pub(crate) async fn figures_of_all(&self) -> Vec<Vec<Option<Figures>>> {
+        join_all(self.layout.replicas().into_iter().map(|(_, replicas)| self.figures_at(replicas))).await
+    }
+
+    async fn figures_at(&self, addresses: &[String]) -> Vec<Option<Figures>> {
+        join_all(addresses.iter().map(|address| figures::ask(&self.admin, address, self.layout.shape))).await
     }
 
     /// The administration of this cluster.
@@ -171,26 +181,40 @@ impl Cluster {
         servers.chain(std::iter::once(&self.console)).map(Process::pid).collect()
     }
 
-    /// A broker.
-    pub(crate) fn broker(&mut self, number: usize) -> &mut Process {
-        &mut self.brokers[number]
+    /// The process of a server.
+    pub(crate) fn process(&mut self, server: Server) -> &mut Process {
+        match server {
+            Server::NameServer => &mut self.namesrv,
+            Server::Broker(number) => &mut self.brokers[number],
+            Server::Console => &mut self.console,
+        }
     }
 
-    /// Servers that have ended by themselves since the last call.
+    /// The name server and the brokers that have ended by themselves since the last call. Clients do not need the console.
     pub(crate) fn fallen(&mut self) -> Vec<Fallen> {
-        let brokers = self.brokers.iter_mut().enumerate().map(|(number, server)| (Some(number), server));
-        let all = std::iter::once((None, &mut self.namesrv)).chain(brokers);
-        all.filter_map(|(broker, server)| {
-            let status = server.ended()?;
-            let (name, last_words) = (server.name.clone(), server.last_lines(LAST_LINES));
-            Some(Fallen { broker, name, status, last_words })
-        })
-        .collect()
+        let brokers = (0..self.brokers.len()).map(Server::Broker);
+        std::iter::once(Server::NameServer).chain(brokers).filter_map(|server| self.exit_of(server)).collect()
     }
 
-    /// Whether the cluster can wait for this one's restart: it is a replica, and another one runs.
+    /// How this server has ended, if it has since the last call.
+    pub(crate) fn exit_of(&mut self, server: Server) -> Option<Fallen> {
+        let process = self.process(server);
+        let status = process.ended()?;
+        Some(Fallen {
+            server,
+            name: process.name.clone(),
+            status,
+            last_words: process.last_lines(LAST_LINES),
+        })
+    }
+
+    /// Whether the cluster can wait for this one's restart: it is the console, or a replica while another one runs.
     pub(crate) fn survives(&self, fallen: &Fallen) -> bool {
-        fallen.broker.is_some() && self.brokers.iter().any(|server| server.pid().is_some())
+        match fallen.server {
+            Server::NameServer => false,
+            Server::Broker(_) => self.brokers.iter().any(|server| server.pid().is_some()),
+            Server::Console => true,
+        }
     }
 
     /// Stops the brokers, all together, then the name server and the console. An error if one did not stop in order.

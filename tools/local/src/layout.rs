@@ -197,6 +197,14 @@ impl Layout {
             _lock: lock,
         })
     }
+
+    /// The client addresses of each broker name's processes, in the order of [`Self::brokers`].
+    pub(crate) fn replicas(&self) -> Vec<(&'static str, &[String])> {
+        match self.shape {
+            Shape::Single => vec![(BROKER_NAME, std::slice::from_ref(&self.brokers[0].address))],
+            Shape::Group => self.groups.iter().map(|group| (group.name, &group.replicas[..])).collect(),
+        }
+    }
 }
 
 fn lock(directory: &Path) -> anyhow::Result<File> {

@@ -1,19 +1,19 @@
 //! The figures that are shown once a second while the cluster runs, and the messages when a server ends.
 //!
-//! A replica that the user killed is started again after a moment, so that a failover can be tried by hand.
+//! A replica that the user killed is started again after a moment, so that a failover can be tried by hand. So is the console.
 
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use daemon::Shutdown;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Server};
 use crate::figures::{self, Figures, Totals};
 use crate::screen::Screen;
 use crate::words;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long a replica that ended stays down: long enough to see the others continue.
+/// How long a server that ended stays down: long enough to see the others continue.
 const DOWN: Duration = Duration::from_secs(5);
 
 /// Shows the brokers' numbers until a stop is requested, or until the name server or the last broker ends.
@@ -22,20 +22,23 @@ pub(crate) async fn watch(cluster: &mut Cluster, screen: &Screen, shutdown: &Shu
     let line = screen.line();
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut totals, mut last, mut down) = (Totals::default(), (0, 0, Instant::now()), Vec::new());
+    let groups = Vec::from_iter(cluster.layout.replicas().into_iter().map(|(group, _)| group));
+    let mut totals = Vec::from_iter(groups.iter().map(|_| Totals::default()));
+    let (mut last, mut down) = ((0, 0, Instant::now()), Vec::new());
     loop {
         tokio::select! {
             () = shutdown.requested() => break,
             _ = ticks.tick() => {}
         }
         replace_fallen(cluster, screen, &mut down)?;
-        let (seen, now) = (cluster.figures().await, Instant::now());
-        totals.take(&seen);
+        let (seen, now) = (cluster.figures_of_all().await, Instant::now());
+        totals.iter_mut().zip(&seen).for_each(|(totals, seen)| totals.take(seen));
+        let put: u64 = totals.iter().map(|totals| totals.put).sum();
+        let got: u64 = totals.iter().map(|totals| totals.got).sum();
         let micros = u64::try_from(now.duration_since(last.2).as_micros()).unwrap_or(u64::MAX);
-        let rates =
-            [words::per_second(totals.put - last.0, micros), words::per_second(totals.got - last.1, micros)];
-        last = (totals.put, totals.got, now);
-        let text = figures_line(&totals, rates, &seen, &names);
+        let rates = [words::per_second(put - last.0, micros), words::per_second(got - last.1, micros)];
+        last = (put, got, now);
+        let text = traffic([put, got], rates) + &states(&groups, &seen, &names);
         if screen.is_terminal() {
             line.set_message(text);
             line.tick();
@@ -47,58 +50,70 @@ pub(crate) async fn watch(cluster: &mut Cluster, screen: &Screen, shutdown: &Shu
     Ok(())
 }
 
-/// Reports servers that ended, and starts replicas again whose time has come.
+/// Reports servers that ended, and restarts those whose time has come.
 fn replace_fallen(
     cluster: &mut Cluster,
     screen: &Screen,
-    down: &mut Vec<(usize, Instant)>,
+    down: &mut Vec<(Server, Instant)>,
 ) -> anyhow::Result<()> {
-    for fallen in cluster.fallen() {
-        match fallen.broker.filter(|_| cluster.survives(&fallen)) {
-            Some(number) => {
-                screen.say(&format!("{fallen}\n  restarting it in {} s", DOWN.as_secs()));
-                down.push((number, Instant::now() + DOWN));
-            }
-            None => bail!("{fallen}"),
+    let console = cluster.exit_of(Server::Console);
+    for fallen in cluster.fallen().into_iter().chain(console) {
+        if !cluster.survives(&fallen) {
+            bail!("{fallen}");
         }
+        screen.say(&format!("{fallen}\n  restarting it in {} s", DOWN.as_secs()));
+        down.push((fallen.server, Instant::now() + DOWN));
     }
     let now = Instant::now();
-    for (number, _) in down.extract_if(.., |(_, due)| *due <= now) {
-        let server = cluster.broker(number);
-        let pid = server.start()?;
-        screen.say(&format!("{} restarted (pid {pid})", server.name));
+    for (server, _) in down.extract_if(.., |(_, due)| *due <= now) {
+        let process = cluster.process(server);
+        let pid = process.start()?;
+        screen.say(&format!("{} restarted (pid {pid})", process.name));
     }
     Ok(())
 }
 
-/// `put 1,234 (41/s)  got 1,200 (40/s)  n1 leads, term 3, committed n0 48,211 n1 48,213 n2 unreachable`.
-fn figures_line(totals: &Totals, rates: [u64; 2], seen: &[Option<Figures>], names: &[String]) -> String {
-    let [put, got] = rates.map(words::count);
-    let mut text =
-        format!("put {} ({put}/s)  got {} ({got}/s)", words::count(totals.put), words::count(totals.got));
-    if seen.len() == 1 {
-        if seen[0].is_none() {
-            text += &format!("  {} is unreachable", names[0]);
+/// `put 1,234 (41/s)  got 1,200 (40/s)`.
+fn traffic(totals: [u64; 2], rates: [u64; 2]) -> String {
+    let ([put, got], [put_rate, got_rate]) = (totals.map(words::count), rates.map(words::count));
+    format!("put {put} ({put_rate}/s)  got {got} ({got_rate}/s)")
+}
+
+/// The rest of the line: `  n1 leads, term 3, committed n0 48,211 n1 48,213 n2 unreachable`. With several groups, the committed
+/// entries would not fit.
+fn states(groups: &[&str], seen: &[Vec<Option<Figures>>], names: &[String]) -> String {
+    match seen {
+        [master] if master.len() == 1 => unreachable(master, names),
+        [group] => format!("  {}, committed{}", leadership(group, names), committed(group, names)),
+        _ => {
+            let state = |(group, seen): (&&str, &Vec<_>)| format!("  {group}: {}", leadership(seen, names));
+            // Each process has a replica of every group, so the first group shows which processes are down.
+            groups.iter().zip(seen).map(state).collect::<String>() + &unreachable(&seen[0], names)
         }
-        return text;
     }
-    match figures::leader(seen) {
-        Some(leader) => {
-            let term =
-                seen[leader].as_ref().and_then(|figures| figures.raft.as_ref()).map_or(0, |raft| raft.term);
-            text += &format!("  {} leads, term {term}, committed", names[leader]);
-        }
-        None => text += "  no leader, committed",
-    }
-    for (name, figures) in names.iter().zip(seen) {
+}
+
+fn leadership(seen: &[Option<Figures>], names: &[String]) -> String {
+    let Some(leader) = figures::leader(seen) else { return "no leader".to_owned() };
+    let term = seen[leader].as_ref().and_then(|figures| figures.raft.as_ref()).map_or(0, |raft| raft.term);
+    format!("{} leads, term {term}", names[leader])
+}
+
+fn committed(seen: &[Option<Figures>], names: &[String]) -> String {
+    let of_replica = |(name, figures): (&String, &Option<Figures>)| {
         let raft = figures.as_ref().and_then(|figures| figures.raft.as_ref());
         match raft.map(|raft| u64::try_from(raft.committed)) {
-            Some(Ok(committed)) => text += &format!(" {name} {}", words::count(committed)),
-            Some(Err(_)) => text += &format!(" {name} nothing"),
-            None => text += &format!(" {name} unreachable"),
+            Some(Ok(committed)) => format!(" {name} {}", words::count(committed)),
+            Some(Err(_)) => format!(" {name} nothing"),
+            None => format!(" {name} unreachable"),
         }
-    }
-    text
+    };
+    names.iter().zip(seen).map(of_replica).collect()
+}
+
+fn unreachable(seen: &[Option<Figures>], names: &[String]) -> String {
+    let down = names.iter().zip(seen).filter(|(_, figures)| figures.is_none());
+    down.map(|(name, _)| format!("  {name} is unreachable")).collect()
 }
 
 #[cfg(test)]
@@ -109,25 +124,31 @@ mod tests {
     #[test]
     fn the_line_shows_who_leads_and_what_each_replica_has() {
         let names = ["n0", "n1", "n2"].map(str::to_owned);
-        let mut totals = Totals::default();
-        let seen = [None, replica(1234, true, 3, 48_213), replica(0, false, 3, -1)];
-        totals.take(&seen);
+        let seen = vec![None, replica(1234, true, 3, 48_213), replica(0, false, 3, -1)];
         assert_eq!(
-            figures_line(&totals, [41, 40], &seen, &names),
+            traffic([1234, 617], [41, 40]) + &states(&["broker-a"], &[seen], &names),
             "put 1,234 (41/s)  got 617 (40/s)  n1 leads, term 3, committed n0 unreachable n1 48,213 n2 nothing"
         );
-        let leaderless = figures_line(&totals, [0, 0], &[None, None, replica(0, false, 4, 7)], &names);
-        assert!(
-            leaderless.ends_with("no leader, committed n0 unreachable n1 unreachable n2 7"),
-            "{leaderless}"
+        let leaderless = states(&["broker-a"], &[vec![None, None, replica(0, false, 4, 7)]], &names);
+        assert_eq!(leaderless, "  no leader, committed n0 unreachable n1 unreachable n2 7");
+    }
+
+    #[test]
+    fn several_groups_show_their_leaders() {
+        let names = ["n0", "n1", "n2"].map(str::to_owned);
+        let (leader, follower) = (replica(0, true, 3, 0), replica(0, false, 3, 0));
+        let seen = [vec![leader, follower.clone(), None], vec![follower.clone(), follower, None]];
+        assert_eq!(
+            states(&["broker-a", "broker-b"], &seen, &names),
+            "  broker-a: n0 leads, term 3  broker-b: no leader  n2 is unreachable"
         );
     }
 
     #[test]
     fn a_single_master_has_a_short_line() {
         let names = ["broker-a".to_owned()];
-        let line = |seen| figures_line(&Totals::default(), [0, 0], &[seen], &names);
-        assert_eq!(line(Some(Figures::default())), "put 0 (0/s)  got 0 (0/s)");
-        assert!(line(None).ends_with("broker-a is unreachable"));
+        let line = |seen| states(&["broker-a"], &[vec![seen]], &names);
+        assert_eq!(line(Some(Figures::default())), "");
+        assert_eq!(line(None), "  broker-a is unreachable");
     }
 }

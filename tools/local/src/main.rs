@@ -155,9 +155,10 @@ async fn attend(
         ready = cluster.ready() => ready?,
         () = shutdown.requested() => return Ok(()),
     };
-    let what = match cluster.layout.shape {
-        Shape::Single => "a name server and one master",
-        Shape::Group => "a name server and three replicas of one group",
+    let what = match cluster.layout.groups.len() {
+        0 => "a name server and one master".to_owned(),
+        1 => "a name server and three replicas of one group".to_owned(),
+        groups => format!("a name server and {groups} groups, each with a replica in n0, n1 and n2"),
     };
     let flush = cluster.settings.get("flushDiskType").unwrap_or_default();
     screen.say(&format!("Trireme: {what} ({flush}), ready after {:.2} s", ready.as_secs_f64()));

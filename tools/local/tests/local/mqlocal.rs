@@ -121,25 +121,62 @@ fn servers_do_not_outlive_a_killed_mqlocal() {
     running.wait_until_ports_are_free();
 }
 
-#[test]
-fn two_killed_replicas_are_started_again() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut running = Running { child: group(directory.path(), &[]).spawn().unwrap(), addresses: Vec::new() };
+/// Returns a function that skips to the next line of the output that contains a text.
+fn line_reader(child: &mut Child) -> impl FnMut(&str) -> String + use<> {
     // A line comes every second.
     let deadline = Instant::now() + 2 * WAIT_MAX;
-    let mut lines = BufReader::new(running.child.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
-    let mut line_with = |text: &str| {
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    move |text: &str| {
         let found = lines.find(|line| line.contains(text) || Instant::now() > deadline);
         found.filter(|line| line.contains(text)).unwrap_or_else(|| panic!("mqlocal does not print {text}"))
-    };
-    for row in ["n0 ", "n1 "].map(&mut line_with) {
+    }
+}
+
+#[test]
+fn two_killed_replicas_and_the_console_are_started_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut running = Running { child: group(directory.path(), &[]).spawn().unwrap(), addresses: Vec::new() };
+    let mut line_with = line_reader(&mut running.child);
+    for row in ["n0 ", "n1 ", "console "].map(&mut line_with) {
         let pid = row.split_whitespace().nth(2).unwrap().parse().unwrap();
         kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     }
-    for text in [" restarted (pid", " restarted (pid", " leads, term"] {
-        line_with(text);
-    }
+    line_with("console exited unexpectedly");
+    let mut restarted = [" restarted (pid"; 3].map(&mut line_with);
+    restarted.sort();
+    assert!(restarted[0].starts_with("console "), "{restarted:?}");
+    line_with(" leads, term");
     assert!(running.child.try_wait().unwrap().is_none());
+}
+
+#[test]
+fn two_groups_start_without_a_warning_and_the_traffic_of_both_is_counted() {
+    let directory = tempfile::tempdir().unwrap();
+    let child = group(directory.path(), &["--groups", "2"]).spawn().unwrap();
+    let mut running = Running { child, addresses: Vec::new() };
+    let mut line_with = line_reader(&mut running.child);
+    let headline = line_with("Trireme: ");
+    assert!(headline.contains("2 groups"), "{headline}");
+    let row = line_with("namesrv ");
+    let name_server = row.split_whitespace().nth(1).unwrap();
+    line_with("put 0 ");
+    for server in ["namesrv", "n0", "n1", "n2", "console"] {
+        let log =
+            std::fs::read_to_string(directory.path().join("group").join(server).join("node.log")).unwrap();
+        // The state of this machine's disk is no subject of this test.
+        let mut warnings = log.lines().filter(|line| line.contains(" WARN ") && !line.contains("disk"));
+        assert_eq!(warnings.next(), None, "{server}");
+    }
+    let mqadmin = |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_mqlocal"));
+        let output = command.arg("mqadmin").args(line.split(' ')).args(["-n", name_server]).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", text(&output));
+    };
+    mqadmin("updateTopic -c DefaultCluster -t orders");
+    mqadmin("sendMessage -t orders -p one -b broker-a -i 0");
+    mqadmin("sendMessage -t orders -p two -b broker-b -i 0");
+    let figures = line_with("put 2 ");
+    assert!(figures.contains("broker-b: "), "{figures}");
 }
 
 #[test]
