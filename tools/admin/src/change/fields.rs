@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use auth::{Acl, Action, PolicyType, Resource, ResourcePattern, ResourceType};
 use protocol::Secret;
 use protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo};
+use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
@@ -48,7 +49,7 @@ pub struct TopicFields {
     #[serde(skip)]
     pub has_unit_sub: Option<bool>,
     /// Attributes by name, without a sign. `None` removes one.
-    #[serde(deserialize_with = "by_name")]
+    #[serde(deserialize_with = "attributes")]
     pub attributes: BTreeMap<String, Option<String>>,
     /// The limit of sends at each broker name.
     pub send_limit: Option<Rates>,
@@ -89,7 +90,7 @@ pub struct GroupFields {
     /// The subscriptions that RocketMQ's tools have stored with it.
     pub subscription_data_set: Option<Value>,
     /// Attributes by name, without a sign. `None` removes one.
-    #[serde(deserialize_with = "by_name")]
+    #[serde(deserialize_with = "attributes")]
     pub attributes: BTreeMap<String, Option<String>>,
     /// The values of single broker names.
     #[serde(deserialize_with = "by_name")]
@@ -200,6 +201,17 @@ where
 {
     let entries = Option::<BTreeMap<String, Option<V>>>::deserialize(deserializer)?.unwrap_or_default();
     Ok(entries.into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect())
+}
+
+/// Reads attributes. YAML reads `{dedup.window:60}` as one name without a value, whose removal would silently change nothing.
+fn attributes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Attributes, D::Error> {
+    let attributes: Attributes = by_name(deserializer)?;
+    match attributes.iter().find(|(name, value)| name.contains(':') && value.is_none()) {
+        Some((name, _)) => {
+            Err(D::Error::custom(format!("a colon needs a space after it, got the attribute {name:?}")))
+        }
+        None => Ok(attributes),
+    }
 }
 
 fn customized() -> String {

@@ -15,6 +15,8 @@ pub(super) const TEXT_MIB_MAX: usize = 32;
 const DEPTH_MAX: usize = 32;
 /// The most keys, values and brackets that the aliases of one file repeat.
 const REPEATED_MAX: usize = 1_000_000;
+/// The most characters of a wrong value that an error quotes.
+const SHOWN_CHARS_MAX: usize = 40;
 
 /// The documents of a text, without the empty ones.
 pub(super) fn documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, String> {
@@ -34,34 +36,54 @@ pub(super) fn documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, Strin
     };
     serde_saphyr::from_str_multiple_with_options(text, options).map_err(|error| {
         let error = error.original_error();
-        let (line, column) = error.location().map_or((1, 1), |at| (at.line() as usize, at.column() as usize));
-        let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
-        format!("line {line}: {}", reason(error, written, column))
+        let line = error.location().map_or(1, |at| at.line());
+        format!("line {line}: {}", reason(error, &Token::of(error, text)))
     })
 }
 
-/// `written` is the line of the error.
-fn reason(error: &Error, written: &str, column: usize) -> String {
-    let word = || {
-        String::from_iter(
-            written.chars().skip(column.saturating_sub(1)).take_while(|sign| !",]}#".contains(*sign)),
-        )
-    };
+/// The key or value at which the parser reports an error.
+#[derive(Default)]
+struct Token<'a> {
+    /// As it is written, with its quotes.
+    written: &'a str,
+    /// The rest of the file.
+    after: &'a str,
+}
+
+impl<'a> Token<'a> {
+    /// Empty if the error has no location.
+    fn of(error: &Error, text: &'a str) -> Self {
+        let located = || {
+            let span = error.location()?.span();
+            let rest = text.get(span.byte_offset()? as usize..)?;
+            let (written, after) = rest.split_at_checked(span.byte_len()? as usize)?;
+            Some(Self { written, after })
+        };
+        located().unwrap_or_default()
+    }
+
+    /// The start of the token, with its invisible characters as escapes.
+    fn shown(&self) -> String {
+        let shown = |sign: char| {
+            if "\"'".contains(sign) { sign.to_string() } else { sign.escape_debug().to_string() }
+        };
+        self.written.chars().take(SHOWN_CHARS_MAX).map(shown).collect()
+    }
+}
+
+/// The parser's own message, except where that would quote a password, name a Rust type or use the parser's internal terms. Each case
+/// states only what the parser has reported.
+fn reason(error: &Error, token: &Token<'_>) -> String {
     match error {
-        Error::SerdeUnknownField { field, expected, .. } => {
-            // A password may follow where a blank is missing, or stand alone.
-            let key = field
-                .split(|sign: char| !sign.is_alphanumeric() && !"_-.".contains(sign))
-                .next()
-                .unwrap_or_default();
-            let is_key = written.replace(['"', '\'', ' '], "").contains(&format!("{key}:"));
-            let named = if is_key { format!(" `{key}`") } else { String::new() };
-            let hint = suggestion::hint(key, expected.iter().copied());
-            format!("unknown key{named}, expected one of {}{hint}", expected.join(", "))
+        Error::SerdeUnknownField { field, expected, .. } => unknown_key(field, expected, token),
+        Error::InvalidBooleanStrict { .. } | Error::InvalidScalar { ty: "boolean", .. } => {
+            format!("expected true or false without quotes, got {}", token.shown())
         }
-        Error::InvalidBooleanStrict { .. } => format!("expected true or false, got {}", word()),
-        Error::InvalidScalar { .. } => {
-            format!("expected a whole number in range, without quotes, got {}", word())
+        Error::InvalidScalar { ty: "i32" | "i64", .. } => {
+            format!("expected a whole number in range, without quotes, got {}", token.shown())
+        }
+        Error::InvalidScalar { ty: "u64", .. } => {
+            format!("expected a whole number of 0 or more, without quotes, got {}", token.shown())
         }
         Error::SerdeInvalidType { expected, .. } | Error::SerdeInvalidValue { expected, .. } => {
             format!("expected {expected}")
@@ -70,10 +92,30 @@ fn reason(error: &Error, written: &str, column: usize) -> String {
             "expected keys here, each with a colon, a plain space and its value".to_owned()
         }
         Error::Unexpected { expected: "sequence start", .. } => "expected a list here".to_owned(),
+        Error::Unexpected { expected: "string scalar", .. } => {
+            "expected a single value here, not a list or keys".to_owned()
+        }
         Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => limits(),
         Error::ExternalMessage { source, .. } if is_too_deep(source) => limits(),
         _ => UserMessageFormatter.format_message(error).into_owned(),
     }
+}
+
+/// A key is quoted only if a colon follows it. Otherwise it may be a password, or contain one.
+fn unknown_key(key: &str, expected: &[&str], token: &Token<'_>) -> String {
+    if let Some(space) = key.chars().find(|sign| sign.is_whitespace() && !sign.is_ascii()) {
+        let number = u32::from(space);
+        return format!(
+            "a key contains U+{number:04X}, which is no space in YAML: replace it with a plain space"
+        );
+    }
+    if key.contains(':') {
+        return "a colon needs a space after it, or it is a part of the key".to_owned();
+    }
+    let has_colon = token.after.trim_start_matches(' ').starts_with(':');
+    let named = if has_colon { format!(" `{}`", key.escape_debug()) } else { String::new() };
+    let hint = suggestion::hint(key, expected.iter().copied());
+    format!("unknown key{named}, expected one of {}{hint}", expected.join(", "))
 }
 
 fn is_too_deep(source: &ExternalMessageSource) -> bool {

@@ -120,7 +120,16 @@ fn a_file_with_an_error_changes_nothing_and_the_error_names_the_line() {
     let aliases = format!("  second: {{topicFilterType: &long {}}}\n{aliases}", "v".repeat(400_000));
     for (rest, expected) in [
         ("  second:\n    readQueues: 4\n", "line 4"),
-        ("  second:\n    order: maybe\n", "line 4: expected true or false, got maybe"),
+        ("  second:\n    order: maybe\n", "line 4: expected true or false without quotes, got maybe"),
+        ("  second:\n    order: \"true\"\n", "line 4: expected true or false without quotes, got \"true\""),
+        ("  second:\n    queues: '4'\n", "line 4: expected a whole number in range, without quotes, got '4'"),
+        ("  second:\n    queues: 4\u{a0}\n", "got 4\\u{a0}"),
+        ("  second:\n    queues: [4]\n", "line 4: expected a single value"),
+        ("  second: {sendLimit: {bytes: -1}}\n", "line 3: expected a whole number of 0 or more"),
+        ("  second: {queues:4}\n", "line 3: a colon needs a space after it"),
+        ("  second: {attributes: {dedup.window:60}}\n", "line 3: a colon needs a space after it"),
+        ("\u{a0}\u{a0}second:\n", "line 3: a key contains U+00A0"),
+        ("  second: {\"queus\": 4}\n", "line 3: unknown key `queus`"),
         ("  first:\n", "line 3"),
         ("  second: {orderQueueNums: 2}\n", "line 3: topic second: orderQueueNums needs order: true"),
         ("  second: {order: true, orderQueueNums: -1}\n", "line 3: topic second: orderQueueNums must be"),
