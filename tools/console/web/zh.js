@@ -713,6 +713,7 @@ export const WARNINGS = [
   [/^consumer group (\S+) exists already on (.+), and would .*$/, "消费者组 $1 在 $2 上已存在，将被添加到其他 Broker"],
   [/^the former password of user (.+?)(?= (?:is|may be) in use)/, "用户 $1 的旧密码"],
   [/^(?:the|a) password of user (.+?)(?= (?:is|may be) in use)/, "用户 $1 的密码"],
+  [/^user (.+?) would lose the rule (.+?) on ([^\s,]+(?: \(Default\))?)/, "用户 $1 将失去对 $3 的规则 $2"],
   [/^user (.+?), which (\w+) would create again,/, "用户 $1（$2 会重新创建该用户）"],
   [/^user (.+?)(?= (?:is|may be) in use)/, "用户 $1"],
 ];
@@ -723,6 +724,8 @@ export const WARNINGS = [
  */
 export const CLAUSES = [
   [/ is in use: (\S+) signed at broker (\S+) (\d+) s ago\. Change .*$/, "正在使用：$1 于 $3 秒前在 Broker $2 上签名。请先修改该客户端，再等待两分钟"],
+  [/, because no rule applies to a super user$/, "，因为任何规则都不适用于超级用户"],
+  [/, also if the user is created again$/, "，重新创建该用户也不会恢复"],
   [/ may be in use, because (.+) could not be asked$/, "可能正在使用，因为无法询问 $1"],
   [/\(it has no leader or master[^)]*\)/g, "（没有 Leader 或 Master）"],
   [/its use is unknown/, "其使用情况未知"],

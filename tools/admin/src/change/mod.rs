@@ -7,6 +7,7 @@
 
 mod apply;
 mod deletion;
+mod deny_rules;
 mod draft;
 mod error;
 pub(crate) mod fields;

@@ -198,7 +198,8 @@ fn needs(targets: &Targets, changes: &[Change], style: Style) -> Needs {
                 // These also tell whether a broker has former passwords.
                 needs.send_limits |= is_strict && wanted.fields.has_password();
                 for fields in wanted.fields.brokers.values().chain([&wanted.fields]) {
-                    needs.rules |= is_strict && fields.rules.is_some();
+                    // A promotion to super user disables the user's `Deny` rules.
+                    needs.rules |= is_strict && (fields.rules.is_some() || fields.user_type.is_some());
                     needs.send_limits |= fields.send_limit.is_some();
                 }
             }
@@ -209,7 +210,10 @@ fn needs(targets: &Targets, changes: &[Change], style: Style) -> Needs {
                 (needs.topics, needs.groups, needs.send_limits) = (true, true, true)
             }
             Change::DeleteGroup { .. } => (needs.topics, needs.groups) = (true, true),
-            Change::DeleteUser { .. } => (needs.users, needs.send_limits) = (true, true),
+            Change::DeleteUser { .. } => {
+                (needs.users, needs.send_limits) = (true, true);
+                needs.rules |= is_strict;
+            }
             Change::DeleteRule { .. } => (needs.users, needs.rules) = (true, true),
         }
     }

@@ -58,6 +58,7 @@ impl Draft<'_> {
                 is_found = true;
                 let lines = rules.iter().map(|rule| line(Verb::Update, &rule.key(), Some(rule), None));
                 self.record(Verb::Update, what, lines.collect(), at);
+                rules.iter().for_each(|rule| self.guard_denial(user, rule, ""));
             } else if self.is_strict() {
                 continue;
             } else if own.denial.is_none() {
@@ -117,7 +118,8 @@ fn rule_for<'a>(rules: &[&'a Rule], resource: &Resource, kind: Option<PolicyType
     }
 }
 
-fn rule_text(Rule { decision, actions, source_ips, .. }: &Rule) -> String {
+/// A rule without its resource, as in `Deny Pub from 10.0.0.0/8`.
+pub(super) fn rule_text(Rule { decision, actions, source_ips, .. }: &Rule) -> String {
     let from = if source_ips.is_empty() { String::new() } else { format!(" from {}", source_ips.join(",")) };
     format!("{decision} {}{from}", actions.join(","))
 }

@@ -159,6 +159,7 @@ impl Draft<'_> {
             name,
             edits.iter().filter_map(|edit| Some((edit.at, edit.before?.ended_by(&edit.after)?))),
         );
+        self.guard_denials(name, *mode, &edits);
         edits.iter().try_for_each(|edit| self.edit_user(wanted, edit))?;
         for Edit { at, .. } in &edits {
             for rates in fields.at(self.broker(*at)).filter_map(|fields| fields.send_limit) {
@@ -306,6 +307,7 @@ impl Draft<'_> {
             }
             self.remove_send_limit(at, Limited::User, name);
         }
+        self.guard_denials_of_deleted_user(name);
         self.send_to_all(&request(RequestCode::AuthDeleteUser, &named(name)));
         self.guard(name, (0..self.holdings.len()).map(|at| (at, Ended::User)));
         Ok(())

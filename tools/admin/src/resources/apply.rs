@@ -29,7 +29,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::flag(
             "",
             "force",
-            "although it hides unread messages, moves ordered keys or ends what is in use",
+            "although it hides unread messages, moves ordered keys, removes a Deny or ends what is in use",
         ),
     ],
     run: |call| Box::pin(run(call)),

@@ -318,3 +318,35 @@ fn pruning_many_unused_resources_needs_no_force() {
     let pruned = terminal.apply("topics:\n  kept:\ngroups: {}\n", "--prune");
     assert!(pruned.code == 0 && pruned.out.ends_with("Applied 81 changes.\n"), "{pruned:?}");
 }
+
+#[test]
+fn a_file_ends_a_deny_only_with_force_and_an_allow_without() {
+    let terminal = start(&["a", "b"]);
+    terminal.succeed("createUser -u shop -p shop-secret", b"");
+    terminal.succeed("createAcl -s User:shop -r Topic:refunds -a Pub -d Allow", b"");
+    terminal.succeed("createAcl -s User:shop -r Topic:payroll -a Pub,Sub -d Deny", b"");
+    let with_rule =
+        |rule: &str| format!("users:\n  shop:\n    rules: [{{resource: 'Topic:payroll', {rule}}}]\n");
+    let before = terminal.export();
+    for (file, options) in [
+        ("users:\n  shop: {rules: []}\n".to_owned(), ""),
+        (with_rule("actions: [Pub, Sub], decision: Allow"), ""),
+        (with_rule("actions: [Pub], decision: Deny"), ""),
+        (with_rule("actions: [All], decision: Deny, sourceIps: [10.0.0.0/8]"), ""),
+        (with_rule("actions: [Pub, Sub], decision: Deny, policyType: Default"), ""),
+        ("users:\n  shop: {userType: Super}\n".to_owned(), ""),
+        ("users:\n  admin: {userType: Super}\n".to_owned(), "--prune"),
+    ] {
+        let refused = terminal.apply(&file, options);
+        let warnings = refused.errors.matches("user shop would lose the rule Deny Pub,Sub on Topic:payroll");
+        assert_eq!((refused.code, warnings.count()), (1, 1), "{file}: {refused:?}");
+    }
+    assert_eq!(terminal.export(), before);
+
+    let widened = terminal.apply(&with_rule("actions: [All], decision: Deny"), "");
+    assert!(widened.code == 0 && widened.out.contains("Topic:refunds: Allow Pub -> none"), "{widened:?}");
+    let preview = terminal.apply("users:\n  shop: {rules: []}\n", "--dryRun");
+    assert!(preview.code == 2 && preview.errors.contains("This needs --force"), "{preview:?}");
+    assert_eq!(terminal.apply("users:\n  shop: {rules: []}\n", "--force").code, 0);
+    assert!(!terminal.export().contains("Deny"));
+}

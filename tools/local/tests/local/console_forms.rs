@@ -1,5 +1,6 @@
 //! The console's forms in a browser, for brokers with users and TLS: what they send, what they warn of, and what they miss.
 
+use admin::change::Warning;
 use admin::session::Session;
 use client::{Client, ClientTls, ConsumeOutcome, ConsumerConfig, Credentials, Delivery, PushConsumer};
 use protocol::header::{SendMessageRequestHeader, UpdateConsumerOffsetRequestHeader};
@@ -203,7 +204,8 @@ fn an_edit_keeps_what_another_operator_has_changed_meanwhile() {
         "permission",
         &json!({"user": "shop", "resource": "Topic:orders", "actions": ["Sub"], "decision": "Deny"}),
     );
-    submit(&mut site.browser);
+    site.is_told("would lose the rule Deny Sub on Topic:orders");
+    confirm(&mut site.browser);
     site.dialog("user/shop", "Add permission", &[("resource", "topic:orders"), ("actions", "")]);
     site.browser.wait_for_text("and Get too if it broadcasts");
     site.is_told("exists already");
@@ -215,10 +217,16 @@ fn an_edit_keeps_what_another_operator_has_changed_meanwhile() {
 
     site.dialog("user/shop", "Edit", &[("is_super", "")]);
     assert!(!site.browser.read("document.body.innerText").contains("have no effect"));
-    submit(&mut site.browser);
+    site.is_told("no rule applies to a super user");
+    confirm(&mut site.browser);
     site.browser.wait_for_text("these permissions have no effect on broker-a, broker-b");
     site.dialog("user/shop", "Change", &[("decision", "Allow")]);
-    site.change("permission/delete", &permission);
+    let subject = "user shop would lose the rule Deny Sub from 10.0.0.0/8 on Topic:orders";
+    let confirmed = [Warning::harm(subject.to_owned())];
+    site.change(
+        "permission/delete",
+        &json!({"user": "shop", "resource": "Topic:orders", "confirmed": confirmed}),
+    );
     site.is_told("no broker that responds has a permission of user shop for Topic:orders");
     assert!(!site.servers.log("console").contains("-secret"));
     site.assert_no_complaints();
