@@ -162,10 +162,15 @@ impl AuthGuard {
         !(name.is_empty() || is_of_broker || is_exempt || is_diagnosis)
     }
 
+    /// A user with the passwords that are valid now. The table has an expired one until a leader or master drops it.
     pub(super) fn user(&self, tables: &AccessTables, name: &str) -> Result<Arc<User>, AuthError> {
         let known = tables.users.get(name);
         let known = known.or_else(|| self.inner_called(name).cloned());
-        known.ok_or_else(|| AuthError::UserUnknown(name.to_owned()))
+        let known = known.ok_or_else(|| AuthError::UserUnknown(name.to_owned()))?;
+        if known.has_expired_password(|| self.parts.runtime.unix_ms()) {
+            return known.with_former_password(None, None).map(Arc::new);
+        }
+        Ok(known)
     }
 
     pub(super) fn inner_called(&self, name: &str) -> Option<&Arc<User>> {

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use auth::{Acl, AuthError, PolicyType, Resource, User};
 use protocol::body::{AclInfo, Body, PolicyEntryInfo, UserInfo};
 use protocol::header::{AclRequestHeader, ListAclsRequestHeader, ListUsersRequestHeader, UserRequestHeader};
+use protocol::own_fields::FORMER_PASSWORD_TTL;
 use protocol::{RequestCode, Secret};
 
 use super::policies::{ENTRIES_MAX, PolicyChange, user_of};
 use super::user_deletion::{self, asks_for_key, key_response};
 use super::users::{USERS_MAX, UserChange};
-use super::{AuthRequests, last_signatures, route_deletion};
+use super::{AuthRequests, former_passwords, last_signatures, route_deletion};
 use crate::error::BrokerError;
 use crate::log::change;
 use crate::request::{Access, Answer, Request, Row, Run, header_and_body, header_fields, success};
@@ -99,13 +100,26 @@ impl AuthRequests {
     /// Takes both passwords out of the copy of a user that has two. Returns the changes that set them, so that neither fails meanwhile.
     fn take_two_passwords(&self, copy: &mut UserInfo) -> Result<Vec<Change>, BrokerError> {
         let Some(former) = copy.former_password.take() else { return Ok(Vec::new()) };
-        let username = &copy.username;
-        let add = copy
-            .password
-            .take()
-            .map(|password| UserChange::AddPassword { username: username.clone(), password });
-        let set = UserChange::SetFormerPassword { username: username.clone(), password: Some(former) };
+        let (username, expiry_ms) = (&copy.username, copy.former_password_expiry_ms.take());
+        let add = copy.password.take().map(|password| UserChange::AddPassword {
+            username: username.clone(),
+            password,
+            expiry_ms,
+        });
+        let set =
+            UserChange::SetFormerPassword { username: username.clone(), password: Some(former), expiry_ms };
         Ok(add.into_iter().chain([set]).map(Change::from).collect())
+    }
+
+    /// When the former password is to expire, if the request limits its validity.
+    fn requested_expiry_ms(&self, request: &Request) -> Result<Option<i64>, BrokerError> {
+        let Some(text) = request.command.ext_fields.get(FORMER_PASSWORD_TTL) else { return Ok(None) };
+        let ttl_ms = text.parse::<u32>().map_err(|_| BrokerError::Parameter {
+            name: FORMER_PASSWORD_TTL,
+            value: text.to_owned(),
+            allowed: "0 to 4294967295",
+        })?;
+        Ok(Some(self.runtime.unix_ms() + i64::from(ttl_ms)))
     }
 
     /// The user's data for the sender of this request: only a super user gets passwords.
@@ -148,7 +162,9 @@ pub(super) fn named_user(request: &Request) -> Result<String, BrokerError> {
 }
 
 async fn create_user(requests: Requests, request: Request) -> Answer {
-    let info = user_in(&request)?;
+    let mut info = user_in(&request)?;
+    info.former_password_expiry_ms =
+        requests.requested_expiry_ms(&request)?.or(info.former_password_expiry_ms);
     let user = User::create(info.clone())?;
     if user.is_super() {
         requests.check_super(&request)?;
@@ -178,16 +194,20 @@ async fn add_password(requests: Requests, request: Request) -> Answer {
     let UserInfo { username, password, .. } = user_in(&request)?;
     let password = password.unwrap_or_default();
     let known = requests.users.get(&username).ok_or(AuthError::UserMissing)?;
-    let updated = known.with_added_password(&password)?;
+    let expiry_ms = requests.requested_expiry_ms(&request)?;
+    let updated = known.with_added_password(&password, expiry_ms)?;
     // The refusal below tells whether a password is right.
     if known.is_super() {
         requests.check_super(&request)?;
     }
-    if known.info().former_password.is_some() && !known.has_key(updated.current_key()) {
+    // The drop comes first, so that this request cannot make an expired password valid again by cancelling its expiry.
+    if known.has_expired_password(|| requests.runtime.unix_ms()) {
+        former_passwords::drop_expired(&*requests.log, std::slice::from_ref(&username)).await?;
+    } else if known.info().former_password.is_some() && !known.has_key(updated.current_key()) {
         let reason = "the user has two passwords already: first run mqadmin updateUser --dropFormerPassword";
         return Err(BrokerError::AuthRequest { reason });
     }
-    let add = UserChange::AddPassword { username, password };
+    let add = UserChange::AddPassword { username, password, expiry_ms };
     requests.update(&request, &known, &updated, &[add.into()]).await
 }
 
@@ -201,7 +221,7 @@ async fn drop_former_password(requests: Requests, request: Request) -> Answer {
         let is_in_file = inner.is_some_and(|inner| inner.info().former_password.is_some());
         return Ok(if is_in_file { success().with_remark(remark) } else { success() });
     }
-    let drop = UserChange::SetFormerPassword { username, password: None };
+    let drop = UserChange::drop_former_password(&username);
     requests.update(&request, &known, &known, &[drop.into()]).await
 }
 

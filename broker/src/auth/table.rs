@@ -12,7 +12,9 @@ use protocol::json::Json;
 use serde::de::DeserializeOwned;
 
 use crate::error::BrokerError;
-use crate::state::{Change, Effect, Keep, StateError, Table, TableFile, TableId, decode, pretty, read_file};
+use crate::state::{
+    Change, Digest, Effect, Keep, StateError, Table, TableFile, TableId, decode, pretty, read_file,
+};
 
 /// How many of the last changes a table remembers the former entries of.
 const FORMER_MAX: usize = 64;
@@ -39,6 +41,10 @@ pub(crate) trait Entry: fmt::Debug + Send + Sync + Sized + 'static {
     fn apply(entries: &mut Entries<Self>, change: &Self::Change) -> bool;
     /// Converts the entry to RocketMQ's form.
     fn to_info(&self, user: &str) -> Self::Info;
+    /// The part of the entry that replicas compare.
+    fn to_compared_info(&self, user: &str) -> Self::Info {
+        self.to_info(user)
+    }
     /// The user and the entry, or the reason why it is invalid.
     fn of_info(info: Self::Info) -> Result<(String, Self), String>;
 }
@@ -157,6 +163,12 @@ impl<E: Entry> Table for AuthTable<E> {
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
         self.replace(snapshot).map(drop)
+    }
+
+    fn digest(&self) -> Digest {
+        let compared =
+            Vec::from_iter(self.entries.read().iter().map(|(user, entry)| entry.to_compared_info(user)));
+        Digest::of(&compared.to_json())
     }
 
     fn new_copy(&self) -> Option<Arc<dyn Table>> {

@@ -16,7 +16,7 @@ const TABLE: TableId = TableId::Users;
 /// The most users.
 pub(crate) const USERS_MAX: usize = 100_000;
 
-/// A change of the table.
+/// A change of the table. Release 0.11.0 ignores `expiry_ms`, so the effect of a change on the passwords must not depend on an expiry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum UserChange {
     /// Adds a user with one password, unless the name exists.
@@ -36,13 +36,26 @@ pub(crate) enum UserChange {
         username: String,
         #[serde(with = "as_text")]
         password: Secret,
+        /// When the former password expires, in milliseconds since 1970.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        expiry_ms: Option<i64>,
     },
     /// Replaces or drops the former password of a user.
     SetFormerPassword {
         username: String,
         #[serde(with = "as_text")]
         password: Option<Secret>,
+        /// When it expires, in milliseconds since 1970.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        expiry_ms: Option<i64>,
     },
+}
+
+impl UserChange {
+    /// The change that ends the former password of a user.
+    pub(super) fn drop_former_password(username: &str) -> Self {
+        Self::SetFormerPassword { username: username.to_owned(), password: None, expiry_ms: None }
+    }
 }
 
 impl From<UserChange> for Change {
@@ -114,11 +127,11 @@ impl Entry for User {
             }
             UserChange::Create { .. } => false,
             UserChange::Update { user } => replace(users, &user.username, |known| known.updated(user)),
-            UserChange::AddPassword { username, password } => {
-                replace(users, username, |known| known.with_added_password(password))
+            UserChange::AddPassword { username, password, expiry_ms } => {
+                replace(users, username, |known| known.with_added_password(password, *expiry_ms))
             }
-            UserChange::SetFormerPassword { username, password } => {
-                replace(users, username, |known| known.with_former_password(password.clone()))
+            UserChange::SetFormerPassword { username, password, expiry_ms } => {
+                replace(users, username, |known| known.with_former_password(password.clone(), *expiry_ms))
             }
             UserChange::Delete { username } => users.remove(username).is_some(),
         }
@@ -126,6 +139,11 @@ impl Entry for User {
 
     fn to_info(&self, _: &str) -> UserInfo {
         self.info().clone()
+    }
+
+    /// A replica that has run release 0.11.0 may be missing an expiry, and must not count as diverged for that.
+    fn to_compared_info(&self, _: &str) -> UserInfo {
+        UserInfo { former_password_expiry_ms: None, ..self.info().clone() }
     }
 
     fn of_info(info: UserInfo) -> Result<(String, Self), String> {
@@ -137,7 +155,7 @@ impl Entry for User {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{Table, TableFile};
+    use crate::state::{Digest, Table, TableFile};
 
     fn user(name: &str, password: &str) -> UserInfo {
         UserInfo { username: name.to_owned(), password: Some(Secret::new(password)), ..UserInfo::default() }
@@ -152,6 +170,19 @@ mod tests {
             let text = r#"[{"password":"1","userStatus":"enable","userType":"Normal","username":"a"}]"#;
             assert_eq!(String::from_utf8(table.snapshot()).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn an_expiry_is_in_the_snapshot_and_the_digest_is_that_of_release_0_11() {
+        let table = UserTable::new(true);
+        table.apply(&Change::from(UserChange::Create { user: user("a", "1") }).bytes).unwrap();
+        // The change as release 0.12.0 writes it to the log.
+        table.apply(br#"{"AddPassword":{"username":"a","password":"\"2\"","expiry_ms":7}}"#).unwrap();
+        let restored = UserTable::new(true);
+        restored.restore(&table.snapshot()).unwrap();
+        assert_eq!(restored.list("")[0].former_password_expiry_ms, Some(7));
+        let of_0_11 = r#"[{"formerPassword":"1","password":"2","userStatus":"enable","userType":"Normal","username":"a"}]"#;
+        assert_eq!(table.digest(), Digest::of(of_0_11.as_bytes()));
     }
 
     #[test]

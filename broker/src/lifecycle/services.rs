@@ -7,6 +7,7 @@ use runtime::Activity;
 
 use super::group_zone;
 use crate::admin;
+use crate::auth::keep_dropping_expired_passwords;
 use crate::delay::{self, DelayParts};
 use crate::error::BrokerError;
 use crate::feature::Service;
@@ -65,6 +66,14 @@ pub(crate) fn start(
     });
     admin::follow_shared_config(parts, tasks);
     group_zone::start(tasks, parts);
+    tasks.until_stopped(
+        "expired passwords",
+        keep_dropping_expired_passwords(
+            Arc::clone(&parts.users),
+            Arc::clone(&parts.log),
+            parts.runtime.clone(),
+        ),
+    );
     parts.accounts.iter().for_each(|accounts| accounts.watch(tasks));
     Ok(vec![Box::new(delays), Box::new(timers), Box::new(transaction_checks)])
 }

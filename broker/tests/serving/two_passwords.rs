@@ -6,6 +6,7 @@ use std::time::Duration;
 use disk::replace_file;
 use protocol::body::{Body, LastSignatures, PasswordKind, UserInfo};
 use protocol::header::UserRequestHeader;
+use protocol::own_fields::FORMER_PASSWORD_TTL;
 use protocol::{RemotingCommand, RequestCode, Secret};
 
 use crate::auth::{KEYS, allow, create_user, sent_by, update_user};
@@ -49,6 +50,17 @@ async fn add_password(admin: &Client, text: &str) -> Result<(), String> {
     if response.code == 0 { Ok(()) } else { Err(response.remark.unwrap_or_default()) }
 }
 
+/// Adds a password as a resource file does, but the former one expires after a minute.
+async fn rotate(admin: &Client, text: &str) {
+    let request = about(RequestCode::AddPassword, "shop").with_ext(FORMER_PASSWORD_TTL, "60000");
+    let response = admin.call(request.with_body(password(text).encode())).await;
+    assert_eq!(response.code, 0, "{:?}", response.remark);
+}
+
+async fn shop(admin: &Client) -> UserInfo {
+    UserInfo::decode(&admin.call(about(RequestCode::AuthGetUser, "shop")).await.body).expect("a user")
+}
+
 async fn last_signatures(admin: &Client, user: &str) -> LastSignatures {
     let response = admin.call(about(RequestCode::GetLastSignatures, user)).await;
     assert_eq!(response.code, 0, "{:?}", response.remark);
@@ -79,6 +91,60 @@ async fn both_passwords_send_under_the_users_rules_until_the_former_is_dropped()
     assert_eq!(sent_by(&trio.signed(0, "shop", "old"), "TopicB").await.0, 16);
     assert_eq!(admin.call(about(RequestCode::DropFormerPassword, "shop")).await.code, 0);
     assert_valid(&trio, &["new"]).await;
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expiry_survives_a_retry_a_copy_a_restart_and_a_failover_and_the_leader_drops_the_password() {
+    let (mut trio, admin) = with_shop(&[]).await;
+    rotate(&admin, "new").await;
+    let copy = shop(&admin).await;
+    pass(Duration::from_secs(5)).await;
+    rotate(&admin, "new").await;
+    assert_eq!(shop(&admin).await, copy);
+    update_user(&admin, "shop", password("third")).await;
+    update_user(&admin, "shop", copy.clone()).await;
+    trio.stop_one(2).await;
+    trio.start_again(2).await;
+    trio.hand_over_to(2).await;
+    assert_valid(&trio, &["old", "new"]).await;
+    let admin = trio.signed(2, "admin", "admin-secret");
+    assert_eq!(shop(&admin).await, copy);
+    pass(Duration::from_secs(65)).await;
+    assert_valid(&trio, &["new"]).await;
+    assert_eq!(shop(&admin).await.former_password, None);
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_without_a_leader_rejects_an_expired_password() {
+    let (mut trio, admin) = with_shop(&[]).await;
+    allow(&admin, "shop", "Cluster:*", "Get").await;
+    rotate(&admin, "new").await;
+    pass(Duration::from_secs(1)).await;
+    for replica in [2, 1] {
+        trio.stop_one_in_a_hurry(replica).await;
+    }
+    let status = async |password| {
+        trio.signed(0, "shop", password)
+            .call(RemotingCommand::request(RequestCode::GetBrokerConfig))
+            .await
+            .code
+    };
+    assert_eq!(status("old").await, 0);
+    pass(Duration::from_secs(60)).await;
+    assert_eq!((status("old").await, status("new").await), (16, 0));
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_password_that_is_kept_explicitly_does_not_expire() {
+    let (trio, admin) = with_shop(&[]).await;
+    rotate(&admin, "new").await;
+    assert_eq!(add_password(&admin, "new").await, Ok(()));
+    rotate(&admin, "new").await;
+    pass(Duration::from_secs(75)).await;
+    assert_valid(&trio, &["old", "new"]).await;
     trio.stop().await;
 }
 
@@ -205,6 +271,21 @@ async fn a_file_of_users_with_a_former_password_opens_whole() {
         assert_stored(&world, "saved", [true, true]).await;
         stop(broker).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_of_users_with_an_expiring_password_opens_whole() {
+    let world = World::new();
+    world.disk.create_dir_all(Path::new("/store/config")).expect("created");
+    let text = include_bytes!("../stores/users-with-expiring-password.json");
+    replace_file(&*world.disk, Path::new("/store/config/users.json"), text).expect("written");
+    let broker = world.start(&KEYS).await;
+    assert_stored(&world, "saved", [true, true]).await;
+    stop(broker).await;
+    pass(Duration::from_secs(120)).await;
+    let broker = world.start(&KEYS).await;
+    assert_stored(&world, "saved", [false, true]).await;
+    stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -56,7 +56,9 @@ impl User {
         let kind = info.user_type.as_deref().and_then(UserType::from_name).unwrap_or(UserType::Normal);
         let is_enabled = !info.user_status.as_deref().is_some_and(|word| word.eq_ignore_ascii_case(DISABLED));
         let user_status = Some(if is_enabled { ENABLED } else { DISABLED }.to_owned());
-        let info = UserInfo { user_type: Some(kind.name().to_owned()), user_status, former_password, ..info };
+        let user_type = Some(kind.name().to_owned());
+        let former_password_expiry_ms = info.former_password_expiry_ms.filter(|_| former_password.is_some());
+        let info = UserInfo { user_type, user_status, former_password, former_password_expiry_ms, ..info };
         Ok(Self { info, kind, is_enabled, keys })
     }
 
@@ -68,7 +70,7 @@ impl User {
             password: Some(signing.secret_key),
             former_password: OtherSecretKey::from_json(credentials.as_bytes()).ok()?.other_secret_key,
             user_type: Some(UserType::Super.name().to_owned()),
-            user_status: None,
+            ..UserInfo::default()
         };
         Self::create(info).ok()
     }
@@ -83,23 +85,39 @@ impl User {
             username: self.info.username.clone(),
             password: password.or(self.info.password.as_ref()).cloned(),
             former_password: self.info.former_password.clone().filter(|_| password.is_none()),
+            former_password_expiry_ms: self.info.former_password_expiry_ms,
             user_type: kind.map(|kind| kind.name().to_owned()).or_else(|| self.info.user_type.clone()),
             user_status: status.or(self.info.user_status.as_ref()).cloned(),
         })
     }
 
-    /// This user with a new password. Its current one becomes the former.
-    pub fn with_added_password(&self, password: &Secret) -> Result<Self, AuthError> {
-        if self.info.password.as_ref() == Some(password) {
-            return Ok(self.clone());
+    /// This user with a new password. Its current one becomes the former, which is valid until `expiry_ms`, or else until it is dropped.
+    ///
+    /// If the password is the current one already, a repeat with an expiry changes nothing, so a retry cannot postpone the expiry. A
+    /// repeat without an expiry asks to keep the former password, and cancels its expiry.
+    pub fn with_added_password(&self, password: &Secret, expiry_ms: Option<i64>) -> Result<Self, AuthError> {
+        let mut info = self.info.clone();
+        if info.password.as_ref() != Some(password) {
+            info.former_password = info.password.replace(password.clone());
+            info.former_password_expiry_ms = expiry_ms;
+        } else if expiry_ms.is_none() {
+            info.former_password_expiry_ms = None;
         }
-        let former_password = self.info.password.clone();
-        Self::create(UserInfo { password: Some(password.clone()), former_password, ..self.info.clone() })
+        Self::create(info)
     }
 
     /// This user with another former password, or with none.
-    pub fn with_former_password(&self, former_password: Option<Secret>) -> Result<Self, AuthError> {
-        Self::create(UserInfo { former_password, ..self.info.clone() })
+    pub fn with_former_password(
+        &self,
+        former_password: Option<Secret>,
+        expiry_ms: Option<i64>,
+    ) -> Result<Self, AuthError> {
+        Self::create(UserInfo { former_password, former_password_expiry_ms: expiry_ms, ..self.info.clone() })
+    }
+
+    /// Whether the user still has a former password that has expired. The clock is read only if that password has an expiry.
+    pub fn has_expired_password(&self, now_ms: impl FnOnce() -> i64) -> bool {
+        self.info.former_password_expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms())
     }
 
     /// Stands for the current password.
@@ -156,9 +174,9 @@ mod tests {
         UserInfo {
             username: "u".to_owned(),
             password: Some(Secret::new(password)),
-            former_password: None,
             user_type: user_type.map(str::to_owned),
             user_status: status.map(str::to_owned),
+            ..UserInfo::default()
         }
     }
 
@@ -187,13 +205,29 @@ mod tests {
     #[test]
     fn a_former_password_is_valid_until_it_is_dropped_or_an_update_names_a_password() {
         let new = Secret::new("new");
-        let both = User::create(info("old", None, None)).unwrap().with_added_password(&new).unwrap();
+        let both = User::create(info("old", None, None)).unwrap().with_added_password(&new, None).unwrap();
         assert_eq!(accepted(&both), ["old", "new"]);
-        assert_eq!(accepted(&both.with_added_password(&new).unwrap()), ["old", "new"]);
+        assert_eq!(accepted(&both.with_added_password(&new, None).unwrap()), ["old", "new"]);
         assert_eq!(accepted(&both.updated(&info("", Some("Super"), None)).unwrap()), ["old", "new"]);
-        assert_eq!(accepted(&both.with_former_password(None).unwrap()), ["new"]);
+        assert_eq!(accepted(&both.with_former_password(None, None).unwrap()), ["new"]);
         assert_eq!(accepted(&both.updated(&info("third", None, None)).unwrap()), ["third"]);
         assert!(accepted(&both.updated(&info("", None, Some("disable"))).unwrap()).is_empty());
+    }
+
+    #[test]
+    fn a_repeat_never_postpones_an_expiry_and_an_explicit_keep_cancels_it() {
+        let (old, new) = (Secret::new("old"), Secret::new("new"));
+        let expiry = |user: Result<User, AuthError>| user.unwrap().info().former_password_expiry_ms;
+        let user = User::create(info("old", None, None)).unwrap();
+        let expiring = user.with_added_password(&new, Some(100)).unwrap();
+        assert!(!expiring.has_expired_password(|| 99) && expiring.has_expired_password(|| 100));
+        assert_eq!(expiry(expiring.with_added_password(&new, Some(200))), Some(100));
+        assert_eq!(expiry(expiring.updated(&info("", Some("Super"), None))), Some(100));
+        assert_eq!(expiry(expiring.updated(&info("third", None, None))), None);
+        assert_eq!(expiry(expiring.with_added_password(&old, Some(200))), Some(200));
+        let kept = expiring.with_added_password(&new, None).unwrap();
+        assert_eq!(accepted(&kept), ["old", "new"]);
+        assert_eq!(expiry(kept.with_added_password(&new, Some(200))), None);
     }
 
     #[test]

@@ -23,6 +23,7 @@ macro_rules! facts {
     )*};
 }
 
+mod former_password;
 mod late_commit;
 mod parked;
 mod refusals;
@@ -31,6 +32,7 @@ mod tiered;
 mod undelivered;
 mod usage;
 
+pub use former_password::{FormerPassword, PasswordUse};
 pub use late_commit::LateCommit;
 pub use parked::{Parked, ParkedTransaction, ParkedTransactions};
 pub use refusals::{Refusal, RefusalKind, Refusals, Refused};
@@ -66,6 +68,8 @@ facts! {
         inner_user: Option<String>,
         /// Whether that user has another password than the one in this broker's configuration.
         inner_password_differs: bool,
+        /// The former passwords that it accepts, up to a limit. Those that have signed come first.
+        former_passwords: Vec<FormerPassword>,
         /// The producer groups that it can send transaction checks to.
         producer_groups: BTreeSet<String>,
         /// The latest commits that came to it after a rollback.

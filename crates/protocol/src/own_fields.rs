@@ -77,6 +77,8 @@ pub const NAME_TAKEN: &str = "nameTaken";
 pub const TAKES_CHANGES: &str = "takesChanges";
 /// In a registration: it has only the topics that changed since the last one.
 pub const ONLY_CHANGES: &str = "onlyChanges";
+/// In ADD_PASSWORD and AUTH_CREATE_USER: the former password expires after so many milliseconds, counted by the broker's clock.
+pub const FORMER_PASSWORD_TTL: &str = "formerPasswordTtlMillis";
 /// In a request for the lag of groups: the tool wants their committed offsets, and subtracts what is acknowledged after these itself.
 pub const COMMITTED_OFFSETS: &str = "committedOffsets";
 /// In a registration: the replica's id while it does not lead.

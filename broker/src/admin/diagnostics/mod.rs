@@ -67,6 +67,7 @@ fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader
         unknown_settings: parts.config.get().unknown_settings.clone(),
         inner_user: parts.config.get().auth.inner_user().map(|user| user.username),
         inner_password_differs: parts.guard.as_ref().is_some_and(|guard| guard.inner_password_differs()),
+        former_passwords: parts.guard.as_ref().map(|guard| guard.former_passwords()).unwrap_or_default(),
         producer_groups: parts.questions.reachable_groups().into_iter().collect(),
         late_commits: parts.transactions.late_commits.recent(parts.runtime.now()),
         consumers: consumers(parts, machine_ms),

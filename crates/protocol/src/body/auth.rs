@@ -19,6 +19,8 @@ bodies! {
     UserInfo {
         /// A second valid password. RocketMQ has none.
         former_password: Option<Secret> => "formerPassword",
+        /// When the former password expires, in milliseconds since 1970. Without it, that password is valid until it is dropped.
+        former_password_expiry_ms: Option<i64> => "formerPasswordExpiryTimestamp",
         password: Option<Secret> => "password",
         /// `enable` or `disable`.
         user_status: Option<String> => "userStatus",

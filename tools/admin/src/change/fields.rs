@@ -114,7 +114,7 @@ pub struct RetryPolicy {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct UserFields {
-    /// The password, which no file has. A new one keeps the present one valid as the former, and the former one is no change.
+    /// The password, which no file has. The password that it replaces stays valid as the former one, until that expires.
     #[serde(skip)]
     pub password: Option<Secret>,
     /// Whether `password` ends all other passwords instead.

@@ -11,6 +11,7 @@ mod deny_rules;
 mod draft;
 mod error;
 pub(crate) mod fields;
+pub(crate) mod former_password;
 mod group;
 pub(crate) mod holdings;
 mod order;
@@ -53,7 +54,7 @@ pub enum Change {
         /// The new rates.
         rates: Rates,
     },
-    /// Gives a user a new password, and keeps the present one valid.
+    /// Gives a user a new password, and keeps the present one valid until it is dropped.
     AddPassword {
         /// The user.
         user: String,

@@ -12,6 +12,7 @@ use protocol::{RemotingCommand, RequestCode, Secret};
 use super::draft::{Draft, Edit, field_line};
 use super::error::ChangeError;
 use super::fields::{Fields, Rule, UserFields};
+use super::former_password::{self, Expiry, with_ttl};
 use super::plan::Verb;
 use super::rules::edit_rules;
 use super::usage::Risk;
@@ -31,6 +32,8 @@ pub(crate) struct Account {
     /// A broker shows it only to a super user.
     pub password: Option<Secret>,
     pub former_password: Option<Secret>,
+    /// When the former password ends. A broker shows that to every user who may read the account.
+    pub expiry: Expiry,
     /// By [`Rule::key`].
     pub rules: BTreeMap<String, Rule>,
 }
@@ -42,6 +45,7 @@ impl Account {
             user_status: user.user_status.unwrap_or_else(|| ENABLE.to_owned()),
             password: user.password,
             former_password: user.former_password,
+            expiry: user.former_password_expiry_ms.map_or(Expiry::Never, Expiry::At),
             rules: BTreeMap::new(),
         }
     }
@@ -49,6 +53,11 @@ impl Account {
     /// Whether this is one of its passwords.
     fn has(&self, password: &Secret) -> bool {
         self.password.iter().chain(&self.former_password).any(|own| own == password)
+    }
+
+    /// Whether this password is valid, and does not expire.
+    pub fn keeps(&self, password: &Secret) -> bool {
+        self.password.as_ref() == Some(password) || (self.has(password) && self.expiry == Expiry::Never)
     }
 
     /// What a change into `after` takes away from clients. A new password may end both of those that the broker hides.
@@ -108,10 +117,14 @@ impl Fields for UserFields {
             }
             if self.is_only_password {
                 (account.password, account.former_password) = (Some(password.clone()), None);
-            } else if !account.has(password) {
+            } else if !account.keeps(password) {
+                // An expiring password becomes the current one again: a deployment that was rolled back still needs it next week.
                 // No client signs as a disabled user, whose password may have leaked.
                 let present = account.password.replace(password.clone());
                 account.former_password = present.filter(|_| !was_disabled);
+                if account.former_password.is_some() {
+                    account.expiry = Expiry::AfterTtl;
+                }
             }
         }
         let mut named = BTreeSet::new();
@@ -247,20 +260,17 @@ impl Draft<'_> {
         }
         let is_hidden = before.password.is_none();
         if verb == Verb::Create {
-            user.former_password.clone_from(&after.former_password);
-            work.push(request(RequestCode::AuthCreateUser, &std::mem::replace(&mut user, named(name))));
+            work.push(creation(std::mem::replace(&mut user, named(name)), after));
         } else if !fields.is_only_password
             && (is_hidden || after.former_password.is_some())
             && let Some(password) = user.password.take()
         {
-            lines.push("formerPassword: (the present password)".to_owned());
-            if before.former_password.is_some() {
+            lines.push(former_password::plan_line());
+            if before.former_password.as_ref().is_some_and(|former| *former != password) {
                 work.push(request(RequestCode::DropFormerPassword, &named(name)));
             }
-            work.push(request(
-                RequestCode::AddPassword,
-                &UserInfo { password: Some(password), ..named(name) },
-            ));
+            let added = UserInfo { password: Some(password), ..named(name) };
+            work.push(with_ttl(request(RequestCode::AddPassword, &added)));
         }
         lines.extend(edit_rules(work, verb, name, before, after)?);
         // A super user becomes a normal one only when it has its rules.
@@ -331,9 +341,19 @@ fn named(name: &str) -> UserInfo {
     UserInfo { username: name.to_owned(), ..UserInfo::default() }
 }
 
+/// The request that creates a user. A former password that it has at other broker names expires here as it does there.
+fn creation(user: UserInfo, account: &Account) -> RemotingCommand {
+    let mut user = UserInfo { former_password: account.former_password.clone(), ..user };
+    if let Expiry::At(expiry_ms) = account.expiry {
+        user.former_password_expiry_ms = Some(expiry_ms);
+    }
+    let creation = request(RequestCode::AuthCreateUser, &user);
+    if account.expiry == Expiry::AfterTtl { with_ttl(creation) } else { creation }
+}
+
 fn info(name: &str, fields: &UserFields) -> UserInfo {
     let UserFields { password, user_type, user_status, .. } = fields.clone();
-    UserInfo { username: name.to_owned(), password, former_password: None, user_type, user_status }
+    UserInfo { password, user_type, user_status, ..named(name) }
 }
 
 /// The name in a subject such as `User:shop`.

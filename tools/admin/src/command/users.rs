@@ -9,6 +9,7 @@ use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode, Secret};
 
 use crate::call::{Call, Command};
+use crate::change::former_password::expiry_text;
 use crate::change::user::{Account, request};
 use crate::change::{Change, Mode, UserFields, Wanted};
 use crate::doctor::words::span;
@@ -49,7 +50,7 @@ pub(crate) const UPDATE: Command = Command {
         Opt::value("p", "password", "new password, or - to read it from standard input"),
         KIND,
         Opt::value("s", "userStatus", "enable or disable"),
-        Opt::flag("", "keepFormerPassword", "with -p: the present password stays valid too"),
+        Opt::flag("", "keepFormerPassword", "with -p: the present password stays valid until it is dropped"),
         Opt::flag("", "dropFormerPassword", "end the former password, unless it is in use"),
         FORCE,
     ],
@@ -192,7 +193,9 @@ fn rows(user: &UserInfo, signatures: &[LastSignature], has_former: bool) -> Stri
     if has_former {
         let former = user.former_password.as_ref().map_or(HIDDEN, Secret::reveal);
         text += &row(["  (current)", password, "", "", &signed(&[PasswordKind::Current])]);
-        text += &row(["  (former)", former, "", "", &signed(&[PasswordKind::Former])]);
+        let expiry = user.former_password_expiry_ms.map(expiry_text);
+        let (label, time) = expiry.as_deref().map_or(("", ""), |time| ("expires at", time));
+        text += &row(["  (former)", former, label, time, &signed(&[PasswordKind::Former])]);
     }
     text
 }

@@ -1,11 +1,14 @@
 //! `applyResources`: makes a cluster as its files say, or prints the difference.
 
+use std::collections::BTreeMap;
+
 use anyhow::{anyhow, ensure};
 
 use super::files::Resources;
 use super::prune;
 use crate::call::{Call, Command};
 use crate::change::fields::Fields;
+use crate::change::former_password::{Expiry, expiry_text};
 use crate::change::holdings::{Holdings, Needs, Survey};
 use crate::change::user::{NORMAL, SUPER};
 use crate::change::{
@@ -13,7 +16,7 @@ use crate::change::{
 };
 use crate::command::changing::completed;
 use crate::command::doctor::Verdict;
-use crate::doctor::words::several;
+use crate::doctor::words::{list, several};
 use crate::options::Opt;
 use crate::output::Shown;
 use crate::warn;
@@ -80,6 +83,7 @@ async fn plan(call: &Call<'_>, resources: Resources) -> anyhow::Result<Plan> {
     }
     for (name, mut fields) in users.into_iter().flatten() {
         warnings.extend(doubtful_demotion(&name, &fields, &survey, session.user()));
+        warnings.extend(former_passwords(&name, &fields, &survey));
         fields.user_type.get_or_insert_with(|| NORMAL.to_owned());
         changes.push(Change::User(Wanted::new(name, Mode::Put, fields)));
     }
@@ -118,6 +122,31 @@ fn doubtful_demotion(
         "user {name} would no longer be a super user. Write userType: Super or userType: Normal in its entry"
     );
     survey.holdings.iter().any(is_doubtful).then(|| Warning::harm(text))
+}
+
+/// Names the former password of a user, unless this run replaces it. It is no difference, so a check does not fail for it.
+fn former_passwords(name: &str, fields: &UserFields, survey: &Survey) -> Vec<Warning> {
+    // By whether the password expires: the broker names, and the latest expiry among them.
+    let mut found = BTreeMap::<bool, (Vec<&str>, Option<i64>)>::new();
+    for own in &survey.holdings {
+        let Some(account) = own.users.get(name) else { continue };
+        let password = fields.for_broker(&own.master.broker).password;
+        let is_replaced = account.password.is_some() && password.is_some_and(|one| !account.keeps(&one));
+        let expiry_ms = if let Expiry::At(expiry_ms) = account.expiry { Some(expiry_ms) } else { None };
+        if !is_replaced && (account.former_password.is_some() || expiry_ms.is_some()) {
+            let (brokers, latest_ms) = found.entry(expiry_ms.is_some()).or_default();
+            brokers.push(&own.master.broker);
+            *latest_ms = expiry_ms.max(*latest_ms);
+        }
+    }
+    let note = |(brokers, expiry_ms): (Vec<&str>, Option<i64>)| {
+        let end = match expiry_ms {
+            Some(expiry_ms) => format!("expires at {}", expiry_text(expiry_ms)),
+            None => "does not expire: end it with mqadmin updateUser --dropFormerPassword".to_owned(),
+        };
+        Warning::note(format!("user {name} has a former password on {}, which {end}", list(brokers)))
+    };
+    found.into_values().map(note).collect()
 }
 
 fn end_dry_run(call: Call<'_>, plan: &Plan) -> anyhow::Result<()> {

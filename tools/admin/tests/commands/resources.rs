@@ -350,3 +350,48 @@ fn a_file_ends_a_deny_only_with_force_and_an_allow_without() {
     assert_eq!(terminal.apply("users:\n  shop: {rules: []}\n", "--force").code, 0);
     assert!(!terminal.export().contains("Deny"));
 }
+
+#[test]
+fn a_replaced_password_gets_an_expiry_that_the_dry_run_and_the_doctor_name() {
+    let mut terminal = start(&["a"]);
+    let apply = |terminal: &Terminal, secret: &str, options: &str| {
+        terminal.write("password", secret);
+        let ended = terminal.apply("users:\n  shop: {passwordFile: password}\n", options);
+        assert_eq!(ended.code, 0, "{ended:?}");
+        ended
+    };
+    let former = |terminal: &Terminal, broker: &str| {
+        let shown = terminal.succeed(&format!("getUser -b {broker} -u shop --showPasswords"), b"");
+        shown.lines().find(|line| line.contains("(former)")).unwrap().to_owned()
+    };
+    apply(&terminal, "first", "");
+    assert!(apply(&terminal, "second", "").out.contains("(the present password), expires in 7 days"));
+    let expiring = former(&terminal, "a");
+    assert!(expiring.contains(" first ") && expiring.contains("expires at"), "{expiring}");
+    let preview = apply(&terminal, "second", "--dryRun");
+    assert!(preview.errors.contains("user shop has a former password on a, which expires at"), "{preview:?}");
+    let doctor = terminal.run("doctor", b"").out;
+    assert!(
+        doctor.contains("NOTE user shop: its former password is still valid, and expires in"),
+        "{doctor}"
+    );
+
+    terminal.start_with_users("b");
+    apply(&terminal, "second", "");
+    assert_eq!([former(&terminal, "a"), former(&terminal, "b")], [&*expiring; 2]);
+
+    // The deployment is rolled back, and a broker name is added in the same run.
+    terminal.start_with_users("c");
+    apply(&terminal, "first", "");
+    for broker in ["a", "c"] {
+        let former = former(&terminal, broker);
+        assert!(former.contains(" second ") && former.contains("expires at"), "{former}");
+    }
+
+    terminal.succeed("updateUser -u shop -p first --keepFormerPassword", b"");
+    for secret in ["first", "second"] {
+        let kept = apply(&terminal, secret, "");
+        assert_eq!(kept.out, "The cluster is as the files say.\n");
+        assert!(kept.errors.contains("on a, b, c, which does not expire"), "{kept:?}");
+    }
+}

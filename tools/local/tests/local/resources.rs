@@ -206,7 +206,10 @@ async fn a_revocation_a_rotation_and_drift_fail_no_send() {
 
     pipeline.expect("", "second", 0, "formerPassword: (the present password)");
     let new = pipeline.instance("second").await;
-    pipeline.expect("", "first", 0, "The cluster is as the files say");
+    // A run with the old secret makes that the current password again, and the next run undoes that.
+    for secret in ["first", "second"] {
+        pipeline.expect("", secret, 0, "Applied 1 change");
+    }
     pipeline.expect("", "third", 1, "the former password of user shop is in use");
 
     // The shop keeps sending while it is a super user without its own rule.

@@ -4,6 +4,7 @@ mod consumers;
 mod disk_space;
 mod filter_wait;
 mod fixes;
+mod former_passwords;
 mod grants;
 mod group_address;
 mod groups;
@@ -77,6 +78,7 @@ pub fn examine(snapshot: &Snapshot, options: &Options) -> Vec<Finding> {
     tiered::check(&mut exam);
     disk_space::check(&mut exam);
     security::check(&mut exam);
+    former_passwords::check(&mut exam);
     machines::check(&mut exam);
     topics::check(&mut exam);
     groups::check(&mut exam);

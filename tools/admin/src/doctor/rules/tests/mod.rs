@@ -1,5 +1,6 @@
 //! The rules, over snapshots of troubles that are hard to plant.
 
+mod former_passwords;
 mod messages;
 mod pods;
 mod slow_disks;

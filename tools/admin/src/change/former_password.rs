@@ -1,0 +1,38 @@
+//! How long a password stays valid after a resource file or the console has replaced it. The brokers enforce the expiry.
+
+use std::time::Duration;
+
+use protocol::RemotingCommand;
+use protocol::own_fields::FORMER_PASSWORD_TTL;
+
+use crate::doctor::words::span;
+
+/// The time that an application has to move to a new password. The manual and the console state it too.
+const TTL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// When a former password ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// Only when it is dropped.
+    Never,
+    /// At this time, in milliseconds since 1970.
+    At(i64),
+    /// [`TTL`] after the planned change, by the broker's clock.
+    AfterTtl,
+}
+
+/// The request, with the field that makes the former password expire after [`TTL`].
+pub(super) fn with_ttl(request: RemotingCommand) -> RemotingCommand {
+    request.with_ext(FORMER_PASSWORD_TTL, &TTL.as_millis().to_string())
+}
+
+/// How a plan shows that the present password becomes the former one.
+pub(super) fn plan_line() -> String {
+    format!("formerPassword: (the present password), expires in {}", span(TTL.as_millis() as i64))
+}
+
+/// The time of an expiry, as in `2027-01-16T19:30:00Z`.
+pub(crate) fn expiry_text(expiry_ms: i64) -> String {
+    jiff::Timestamp::from_second(expiry_ms / 1_000)
+        .map_or_else(|_| expiry_ms.to_string(), |time| time.to_string())
+}
