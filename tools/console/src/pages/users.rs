@@ -57,6 +57,8 @@ pub(super) struct User {
     missing_at: Vec<String>,
     /// Known only if the console's user is a super user.
     passwords_differ: bool,
+    /// When its former password expires at the first broker, in milliseconds since 1970.
+    former_password_expiry_ms: Option<i64>,
     permissions: Vec<Granted>,
 }
 
@@ -205,6 +207,8 @@ fn merged(tables: &BTreeMap<String, Tables>) -> BTreeMap<String, User> {
             };
             let user = users.entry(info.username.clone()).or_default();
             user.brokers.insert(broker.clone(), settings);
+            let expiries = user.former_password_expiry_ms.into_iter().chain(info.former_password_expiry_ms);
+            user.former_password_expiry_ms = expiries.min();
             if let Some(password) = &info.password {
                 user.passwords_differ |= *passwords.entry(&info.username).or_insert(password) != password;
             }

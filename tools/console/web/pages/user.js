@@ -7,7 +7,7 @@ import { t } from "../language.js";
 import { button, facts, heading, section, state } from "../parts.js";
 import { ask, order } from "../server.js";
 import { table } from "../table.js";
-import { span } from "../text.js";
+import { moment, span } from "../text.js";
 import { SUPER, create, differences, isPartial, isSuper, status, type, warnings } from "./users.js";
 
 /**
@@ -19,7 +19,21 @@ import { SUPER, create, differences, isPartial, isSuper, status, type, warnings 
 
 const ACTIONS = ["Pub", "Sub", "Get", "List", "Create", "Update", "Delete", "All"];
 
-const KEEPS = { name: "keeps_former", label: t("Keep the present password valid as the former one"), kind: "check", value: true, hint: t("Drop it when no client signs with it. After a leak, do not keep it.") };
+const KEEPS = { name: "keeps_former", label: t("Keep the present password valid as the former one"), kind: "check", value: true, hint: t("It expires after 7 days. After a leak, do not keep it.") };
+
+/** A user is active for this long after a signature. Source: `IN_USE_FOR_MS` in `signatures.rs`. */
+const ACTIVE_TTL_MS = 120000;
+
+/**
+ * Says whether clients sign as a user; empty if none does.
+ * @param {string} name
+ * @param {Passwords} known
+ */
+function activity(name, { current, former, unasked }) {
+  const [last] = [current, former].filter((one) => one !== null).sort((one, other) => one.age_ms - other.age_ms);
+  if (last && last.age_ms < ACTIVE_TTL_MS) return t("User {0} is active: {1} signed {2} ago.", name, last.client, span(last.age_ms));
+  return unasked.length > 0 ? t("The clients of {0} are unknown.", unasked.join(", ")) : "";
+}
 
 /** @param {Permission} [known] */
 const permissionFields = (known) => [
@@ -75,15 +89,18 @@ export default function user(route) {
 
   /**
    * @param {Passwords} known
+   * @param {number | null} expiryMs
    * @param {boolean} mayDrop
    */
-  function passwords(known, mayDrop) {
+  function passwords(known, expiryMs, mayDrop) {
+    const expiry = expiryMs === null ? t("never") : moment(expiryMs);
     const rows = [{ name: t("current"), last: known.current, isFormer: false }, { name: t("former"), last: known.former, isFormer: true }];
     return section(t("Passwords"),
       known.unasked.length > 0 && h("p", { class: "late" }, t("The clients of {0} are unknown.", known.unasked.join(", "))),
       table([
         { name: t("Password"), of: (row) => row.name },
         { name: t("Last signature"), kind: "text", of: ({ last }) => (last ? t("{0} ago, from {1} at {2}", span(last.age_ms), last.client, last.broker) : t("none since the brokers started")) },
+        { name: t("Expires"), kind: "text", of: (row) => row.isFormer && known.has_former && expiry },
         { name: "", kind: "act", of: (row) => row.isFormer && known.has_former && mayDrop && button(t("Drop"), dropFormer, "quiet") },
       ], rows.filter((row) => !row.isFormer || known.has_former || row.last)));
   }
@@ -94,20 +111,31 @@ export default function user(route) {
     run: (values, confirmed) => change("permission/create", { ...withAddresses(values), user: name, resource: values.resource.trim(), confirmed }, t("Permission of {0} saved.", name)),
   });
 
+  /**
+   * The text of a dialog that can revoke an Allow. That needs no confirmation, so the dialog says beforehand whether the user is active.
+   * @param {Permission} known
+   */
+  function revocation(known) {
+    if (known.decision !== "Allow") return undefined;
+    const notice = h("strong", { role: "status" });
+    ask("user", { name }).then((data) => activity(name, data.passwords), (error) => error.message).then((text) => notice.append(text));
+    return [t("Clients that lose a permission are refused at once."), " ", notice];
+  }
+
   /** @param {Permission} known */
   function revise(known) {
     const fields = permissionFields(known);
     const shown = { user: name, resource: known.resource, is_default: known.is_default, broker: known.brokers[0] };
     form({
-      title: t("Permission of {0} for {1}", name, known.resource), fields,
+      title: t("Permission of {0} for {1}", name, known.resource), text: revocation(known), fields,
       run: (values, confirmed) => change("permission", { ...withAddresses(changes(fields, values)), ...shown, confirmed }, t("Permission of {0} saved.", name)),
     });
   }
 
   /** @param {Permission} known */
-  const revoke = ({ resource, is_default }) => form({
-    title: t("Remove the permission of {0} for {1}", name, resource), label: t("Remove"), danger: true,
-    run: (_, confirmed) => change("permission/delete", { user: name, resource, is_default, confirmed }, t("Permission of {0} removed.", name)),
+  const revoke = (known) => form({
+    title: t("Remove the permission of {0} for {1}", name, known.resource), text: revocation(known), label: t("Remove"), danger: true,
+    run: (_, confirmed) => change("permission/delete", { user: name, resource: known.resource, is_default: known.is_default, confirmed }, t("Permission of {0} removed.", name)),
   });
 
   /**
@@ -144,7 +172,7 @@ export default function user(route) {
         section(t("Permissions"),
           known.permissions.length > 0 && superAt.length > 0 && h("p", { class: "late" }, t("A super user may do everything: these permissions have no effect on {0}, not even those that deny.", superAt.join(", "))),
           table(columns(known), known.permissions, isSuper(known) ? t("A super user may do everything.") : t("No permissions yet."))),
-        passwords(data.passwords, route.mayChange && !isOwn),
+        passwords(data.passwords, known.former_password_expiry_ms, route.mayChange && !isOwn),
       ];
     },
   };

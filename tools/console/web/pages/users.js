@@ -11,7 +11,7 @@ import { table } from "../table.js";
 /**
  * @typedef {{resource: string, actions: string[], decision: string, source_ips: string[], is_default: boolean, brokers: string[]}} Permission
  * @typedef {{is_super: boolean, is_enabled: boolean}} Settings
- * @typedef {{name: string, brokers: Record<string, Settings>, missing_at: string[], passwords_differ: boolean, permissions: Permission[]}} User
+ * @typedef {{name: string, brokers: Record<string, Settings>, missing_at: string[], passwords_differ: boolean, former_password_expiry_ms: number | null, permissions: Permission[]}} User
  * @typedef {{checks: Record<string, string>, console_user: string, inner_users: string[], late: import("../parts.js").Late}} Cluster
  */
 

@@ -60,7 +60,9 @@ async fn a_password_in_use_ends_only_after_a_question() {
     site.browser.press("Edit");
     site.browser.fill("password", "second");
     submit(&mut site.browser);
-    site.browser.wait_for("/current\\s+none[^]*former\\s+\\d+ s ago/.test(document.body.innerText)");
+    site.browser.wait_for(
+        "/current\\s+none[^]*former\\s+\\d+ s ago[^]*\\d{4}-\\d\\d-\\d\\d /.test(document.body.innerText)",
+    );
     assert!(admits(&site, "first").await && admits(&site, "second").await);
 
     site.browser.press("中文");
@@ -69,6 +71,34 @@ async fn a_password_in_use_ends_only_after_a_question() {
     site.dialog_says("用户 shop 的旧密码正在使用：127.0.0.1:");
     confirm(&mut site.browser);
     assert!(!admits(&site, "first").await && admits(&site, "second").await);
+    site.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromium; .ci/nightly console runs it"]
+async fn removing_an_allow_says_that_its_user_is_active_and_removing_a_deny_needs_a_confirmation() {
+    let mut site = with_shop().await;
+    site.shows("user/shop", "Cluster:*");
+    assert!(admits(&site, "first").await);
+    site.browser.press("Remove");
+    site.dialog_says("User shop is active: 127.0.0.1:");
+    submit(&mut site.browser);
+    site.browser.wait_for_text("No permissions yet");
+
+    let denial = json!({"user": "shop", "resource": "Topic:payroll", "actions": ["Pub"], "decision": "Deny"});
+    assert!(site.browser.read(&post("permission/create", &denial)).starts_with("200 "));
+    site.shows("user/shop", "Topic:payroll");
+    site.browser.press("Change");
+    site.browser.fill("decision", "Allow");
+    site.submit();
+    site.dialog_says("would lose the rule Deny Pub on Topic:payroll");
+    site.shows("user/shop", "Topic:payroll");
+    site.browser.press("中文");
+    site.browser.press("移除");
+    site.submit();
+    site.dialog_says("用户 shop 将失去对 Topic:payroll 的规则 Deny Pub");
+    confirm(&mut site.browser);
+    site.browser.wait_for("!document.querySelector('main').innerText.includes('Topic:payroll')");
     site.finish();
 }
 
