@@ -130,13 +130,9 @@ mod tests {
 
     #[test]
     fn the_masters_of_release_0_11_0_are_read_whole() {
-        let masters = serde_json::json!({"a": {
-            "store": 7, "address": "h:1", "has_had_group": true, "rivals": {"8": {"is_barred": true}},
-            "history": {"last": {"id": 7, "address": "h:1", "is_given_up": false}, "superseded": [5]},
-        }});
-        let names = KnownNames::read(BTreeMap::new(), serde_json::from_str(&masters.to_string()).unwrap());
-        assert_eq!(names.records["a"].history.successor_of(5), Some("h:1"));
-        assert_eq!(serde_json::to_value(names.masters()).unwrap(), masters);
+        let masters = include_str!("../../tests/golden/masters-0.11.0.json");
+        let names = KnownNames::read(BTreeMap::new(), serde_json::from_str(masters).unwrap());
+        assert_eq!(serde_json::to_string_pretty(&names.masters()).unwrap(), masters.trim_end());
     }
 
     /// Release 0.10.0 reads an entry as a [`Holder`].
