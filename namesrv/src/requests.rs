@@ -209,8 +209,9 @@ fn refused(
     let code = ResponseCode::from(refusal);
     state.counters.refused(code);
     note(state, connection, command, refusal);
-    // Clients often ask for unknown topics, and the audience has logged another machine.
-    if !matches!(refusal, Refusal::TopicUnknown { .. } | Refusal::OtherMachine(_)) {
+    // A lookup that finds nothing is routine: clients poll for topics, and tools for KV entries. The audience has logged another machine.
+    let is_not_found = matches!(code, ResponseCode::TopicNotExist | ResponseCode::QueryNotFound);
+    if !is_not_found && !matches!(refusal, Refusal::OtherMachine(_)) {
         tracing::info!(peer = %connection.peer(), request = command.code, "refused: {refusal}");
     }
     let response = RemotingCommand::response(code).with_remark(refusal.to_string());

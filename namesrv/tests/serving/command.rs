@@ -3,6 +3,12 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use net::Network;
+use protocol::{RemotingCommand, RequestCode};
+use remoting::{ClientConfig, NoRequests, RemotingClient};
 
 fn command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mqnamesrv"));
@@ -56,6 +62,34 @@ fn what_is_wrong_is_one_line_and_a_status() {
     assert_eq!(run(&["--nonsense"]).status.code(), Some(255));
     let help = run(&["-h"]);
     assert!(help.status.success() && text(&help.stdout).contains("--configFile"));
+}
+
+#[tokio::test]
+async fn a_lookup_that_finds_nothing_is_not_logged_as_a_refusal() {
+    let directory = tempfile::tempdir().unwrap();
+    let content = format!(
+        "bindAddress=127.0.0.1\nlistenPort=0\nkvConfigPath={0}/kv.json\nlogDirectory={0}/logs\n",
+        directory.path().display()
+    );
+    let file = write(directory.path(), &content);
+    let mut server = command().args(["-c", &file]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(server.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let started = lines.find(|line| line.contains("boot success")).unwrap();
+    let address = started.rsplit(' ').next().unwrap();
+    let client = RemotingClient::new(ClientConfig::default(), Network::Tcp, Arc::new(NoRequests));
+    let mut codes = Vec::new();
+    // A name server does not serve the last request.
+    for code in [RequestCode::GetKvListByNamespace, RequestCode::GetKvConfig, RequestCode::SendMessage] {
+        let request = RemotingCommand::request(code).with_ext("namespace", "N").with_ext("key", "K");
+        codes.push(
+            client.call(address, request, Duration::from_secs(60)).await.map(|response| response.code).ok(),
+        );
+    }
+    daemon::process::terminate(server.id()).unwrap();
+    assert!(server.wait().unwrap().success());
+    assert_eq!(codes, [Some(22), Some(22), Some(3)]);
+    let log = std::fs::read_to_string(directory.path().join("logs/namesrv.log")).unwrap();
+    assert_eq!(log.matches("refused").count(), 1, "{log}");
 }
 
 #[test]
