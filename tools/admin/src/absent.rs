@@ -23,8 +23,6 @@ struct Seen {
     down: BTreeMap<String, String>,
     /// The same for the names whose last request was not served, each after the code of that request.
     silent: BTreeMap<String, (i32, String)>,
-    /// Whether the session has asked for the lost names of all topics.
-    is_surveyed: bool,
 }
 
 impl Seen {
@@ -37,11 +35,6 @@ impl Absences {
     /// Notes names that are down, or lack the master that a command needs.
     pub fn note_down(&self, names: impl IntoIterator<Item = String>) {
         self.seen().down.extend(names.into_iter().map(|name| (name.clone(), described(&name))));
-    }
-
-    /// True only once, so that a command about many topics asks only once for all lost names.
-    pub fn is_first_survey(&self) -> bool {
-        !std::mem::replace(&mut self.seen().is_surveyed, true)
     }
 
     /// Notes the brokers that a name server lists.

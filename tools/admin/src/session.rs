@@ -259,10 +259,6 @@ impl Session {
     pub async fn route(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
         let (address, response) = self.route_response(topic).await?;
         self.absences.note_down(lost_in(&response).into_keys());
-        // A name server of 0.10.0 knows the lost names, but not their topics.
-        if !response.ext_fields.contains(LOST_BROKERS) && self.absences.is_first_survey() {
-            self.absences.note_down(self.lost_brokers().await.unwrap_or_default().into_keys());
-        }
         let route: TopicRouteData = read_body("the name server", &successful(address, response)?)?;
         self.absences.note_listed(&route.broker_datas);
         Ok(route)
