@@ -34,7 +34,7 @@ impl ArrivalListener for Arrivals {
     fn arrived(&self, arrival: &Arrival<'_>) {
         self.long_polling.arrived(arrival);
         self.others.iter().for_each(|arrived| arrived(arrival));
-        self.registration.note_message();
+        self.registration.note_message(arrival.physical_offset + u64::from(arrival.bytes));
     }
 
     fn light_arrived(&self, arrival: &LightArrival<'_>) {

@@ -66,7 +66,7 @@ impl LogOwner for BrokerOwner {
     fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreOrigin) -> Result<(), OperationError> {
         let config = self.config.get();
         let is_master = !config.raft.enabled && config.store.broker_role != BrokerRole::Slave;
-        if is_master && store.applied() == 0 {
+        if is_master {
             self.registration.await_first_message();
         }
         if is_master && let Err(error) = Purges::new(Arc::clone(store)).delete_purged_queues() {

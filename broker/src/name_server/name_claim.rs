@@ -83,11 +83,14 @@ impl NameClaim {
         if self.responses.lock().latest.values().any(|response| *response == Response::Kept) {
             request.ext_fields.insert(own_fields::HAS_NAME, "true");
         }
-        if self.store.applied() == 0 {
+        // The store announces a message before it advances its own position.
+        let log_end = self.store.applied().max(self.barrier.first_message_end());
+        request.ext_fields.insert(own_fields::LOG_END, &log_end.to_string());
+        if log_end == 0 {
             request.ext_fields.insert(own_fields::EMPTY_STORE, "true");
         }
-        if self.barrier.awaits_first_message() {
-            request.ext_fields.insert(own_fields::REPORTS_FIRST_MESSAGE, "true");
+        if self.id.origin == IdOrigin::Promotion && self.barrier.awaits_first_message() {
+            request.ext_fields.insert(own_fields::INHERITED_LOG, "true");
         }
         if self.id.origin == IdOrigin::Restored {
             request.ext_fields.insert(own_fields::RESTORED_STORE, "true");

@@ -4,7 +4,7 @@
 //! ticket was drawn. Name servers that do not answer are not waited for.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use runtime::watch;
@@ -30,6 +30,7 @@ pub(crate) struct RegistrationBarrier {
     is_withdrawn: AtomicBool,
     is_name_taken: AtomicBool,
     awaits_first_message: AtomicBool,
+    first_message_end: AtomicU64,
 }
 
 impl RegistrationBarrier {
@@ -41,6 +42,7 @@ impl RegistrationBarrier {
             is_withdrawn: AtomicBool::new(false),
             is_name_taken: AtomicBool::new(false),
             awaits_first_message: AtomicBool::new(false),
+            first_message_end: AtomicU64::new(0),
         };
         barrier.set_servers(servers);
         barrier
@@ -86,7 +88,7 @@ impl RegistrationBarrier {
         self.is_name_taken.load(SeqCst)
     }
 
-    /// Records that the store is empty, so that its first message causes a registration.
+    /// Makes the first message since a master's start cause a registration.
     pub(crate) fn await_first_message(&self) {
         self.awaits_first_message.store(true, SeqCst);
     }
@@ -96,9 +98,17 @@ impl RegistrationBarrier {
         self.awaits_first_message.load(SeqCst)
     }
 
-    /// Called for every message.
-    pub(crate) fn note_message(&self) {
-        if self.awaits_first_message() && self.awaits_first_message.swap(false, SeqCst) {
+    /// The position in the commit log after that message; 0 until it has come.
+    pub(crate) fn first_message_end(&self) -> u64 {
+        self.first_message_end.load(SeqCst)
+    }
+
+    /// Called for every message, in the order of the commit log, with the position after it.
+    pub(crate) fn note_message(&self, end: u64) {
+        if self.awaits_first_message() {
+            // Store the position first: a registration that sees the flag cleared must report the message.
+            self.first_message_end.store(end, SeqCst);
+            self.awaits_first_message.store(false, SeqCst);
             self.ask();
         }
     }

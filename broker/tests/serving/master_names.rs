@@ -437,6 +437,51 @@ async fn a_slave_that_is_promoted_too_early_has_the_name_as_soon_as_its_master_s
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_master_returns_after_a_promotion_unless_the_promoted_slave_has_stored_a_message() {
+    // The messages that the promoted slave gets in each of its runs.
+    for runs in [&[0][..], &[0, 0], &[1], &[1, 0], &[0, 1]] {
+        let (mut site, master, old_disk) = Site::serving().await;
+        let disk = site.stopped_slave(&master).await;
+        stop(master).await;
+        for messages in runs {
+            let promoted = site.start(2, &disk, &[]).await;
+            assert_eq!(site.routed().await, Some(address(2)));
+            for _ in 0..*messages {
+                assert_eq!(site.send_code(2).await, 0);
+            }
+            sleep(Duration::from_millis(50)).await;
+            // The name server hears nothing more of this run.
+            site.memory.refuse(host(2), host(NAMES));
+            stop(promoted).await;
+            site.memory.mend(host(2), host(NAMES));
+        }
+        site.restart_name_server().await;
+        sleep(2 * RETRIED).await;
+        let _master = site.start(1, &old_disk, &[]).await;
+        if runs.contains(&1) {
+            site.keeps(None, 10).await;
+        } else {
+            assert_eq!((site.routed().await, site.send_code(1).await), (Some(address(1)), 0), "{runs:?}");
+            assert!(!site.has_foreign_epoch(1).await);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_master_that_has_lost_the_end_of_its_log_does_not_return_after_a_promotion() {
+    let (site, master, disk) = Site::serving().await;
+    stop(master).await;
+    let earlier = copy_of(&disk);
+    let master = site.start(1, &disk, &[]).await;
+    send(&site.client(1), 1, "last").await;
+    let promoted = site.stopped_slave(&master).await;
+    stop(master).await;
+    stop(site.start(2, &promoted, &[]).await).await;
+    let _master = site.start(1, &earlier, &[]).await;
+    site.keeps(None, 10).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_old_master_that_boots_with_its_name_server_yields_to_the_promoted_slave() {
     let (mut site, master, old_disk) = Site::serving().await;
     let disk = site.stopped_slave(&master).await;

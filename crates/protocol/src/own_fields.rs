@@ -63,8 +63,10 @@ pub const PROMOTED: &str = "promoted";
 pub const HAS_NAME: &str = "hasName";
 /// In such a registration: the store has never had a message.
 pub const EMPTY_STORE: &str = "emptyStore";
-/// Beside [`EMPTY_STORE`]: the master registers again as soon as it has stored a message. Release 0.10.0 may take 30 s.
-pub const REPORTS_FIRST_MESSAGE: &str = "reportsFirstMessage";
+/// In such a registration: the end of the commit log. The master registers again as soon as it has stored the first message since its start.
+pub const LOG_END: &str = "logEnd";
+/// In such a registration: the store was a slave's until this start, and has stored no message since.
+pub const INHERITED_LOG: &str = "inheritedLog";
 /// Beside [`COPIED_STORE`]: an operator has restored the store in the place of a later one.
 pub const RESTORED_STORE: &str = "restoredStore";
 /// In the response to such a registration: it was not applied, because this other store or group had messages under the name last; 0

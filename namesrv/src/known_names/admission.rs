@@ -32,13 +32,15 @@ pub(crate) struct Applicant<'a> {
     pub(crate) broker_name: &'a str,
     pub(crate) address: &'a str,
     pub(crate) connection: u64,
-    /// The id of its store; `None` from replicas, RocketMQ and earlier releases.
+    /// The id of its store; `None` from replicas and from RocketMQ.
     pub(crate) store: Option<u64>,
     pub(crate) is_replica: bool,
     /// Whether it is a master whose store has never had a message.
     pub(crate) is_empty: bool,
-    /// Whether it also reports its first message at once. Any other master may have messages.
-    pub(crate) is_unused: bool,
+    /// The end of a master's commit log, if it reports that.
+    pub(crate) log_end: Option<u64>,
+    /// Whether it is a promoted slave that has stored no message of its own.
+    pub(crate) has_inherited_log: bool,
     /// Whether an operator has restored its store, and has thereby given up later messages.
     pub(crate) is_restored: bool,
     /// Whether its store is a copy of the one that drew the id.
@@ -132,8 +134,8 @@ impl KnownNames {
             let holder = record.holder.get_or_insert_default();
             self.is_changed |= holder.pass_to(applicant, now);
             // A replica's claim says whether its group has messages.
-            if !applicant.is_replica && !applicant.is_unused {
-                self.is_changed |= record.history.note(holder.store, applicant.address);
+            if !applicant.is_replica && !applicant.is_empty {
+                self.is_changed |= record.history.note_master(holder.store, applicant);
             }
         }
     }
@@ -182,7 +184,7 @@ impl Holder {
         if now < started + REGISTERED_WITHIN && self.seen_at.is_none() && self.address != applicant.address {
             return Admission::Refused(NameTaken::Starting);
         }
-        match history.predecessor_of(store) {
+        match history.predecessor_of(store).filter(|_| !history.is_continued_by(applicant)) {
             Some(previous) if applicant.succeeds != Some(previous) => Admission::After { previous },
             _ => Admission::Granted,
         }
@@ -196,7 +198,9 @@ impl Holder {
         started: Instant,
         now: Instant,
     ) -> Option<NameTaken> {
-        let returning = applicant.store.filter(|_| !applicant.is_restored && !applicant.is_serving());
+        let may_return =
+            applicant.is_restored || applicant.is_serving() || history.is_continued_by(applicant);
+        let returning = applicant.store.filter(|_| !may_return);
         if let Some(address) = returning.and_then(|store| history.successor_of(store)) {
             return Some(NameTaken::Superseded { address: address.to_owned() });
         }

@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Applicant;
+
 /// How many superseded stores are remembered for a broker name.
 const SUPERSEDED_MAX: usize = 64;
 
@@ -23,15 +25,40 @@ struct Last {
     address: String,
     /// Whether an operator has given its messages up. Its consumers may still run.
     is_given_up: bool,
+    /// The end of a promoted slave's commit log, while that has only the messages that it copied from its master.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inherited_end: Option<u64>,
 }
 
 impl History {
     /// Records that the holder of the name has messages. Returns whether that is news.
     pub(super) fn note(&mut self, id: u64, address: &str) -> bool {
-        let last = Last { id, address: address.to_owned(), is_given_up: false };
+        self.set_last(Last { id, address: address.to_owned(), is_given_up: false, inherited_end: None })
+    }
+
+    /// Like [`Self::note`], and also tracks whether a promoted slave has stored a message of its own.
+    pub(super) fn note_master(&mut self, id: u64, master: Applicant<'_>) -> bool {
+        // Only the run that follows the promotion knows of it. After a restart, the unchanged end shows that no message was stored.
+        let known_end = self.last.as_ref().filter(|last| last.id == id).and_then(|last| last.inherited_end);
+        let inherited_end = master.log_end.filter(|end| master.has_inherited_log || known_end == Some(*end));
+        self.set_last(Last { id, address: master.address.to_owned(), is_given_up: false, inherited_end })
+    }
+
+    /// Whether the last holder is a promoted slave, and the applicant is its former master and has all of its messages. A master
+    /// that lost the end of its log in a power cut does not.
+    pub(super) fn is_continued_by(&self, applicant: Applicant<'_>) -> bool {
+        let Some(inherited_end) = self.last.as_ref().and_then(|last| last.inherited_end) else {
+            return false;
+        };
+        let is_former_master = applicant.store.is_some_and(|store| self.superseded.last() == Some(&store));
+        is_former_master && applicant.log_end.is_some_and(|end| end >= inherited_end)
+    }
+
+    fn set_last(&mut self, last: Last) -> bool {
         if self.last.as_ref() == Some(&last) {
             return false;
         }
+        let id = last.id;
         self.superseded.extend(self.last.replace(last).map(|before| before.id));
         self.superseded.retain(|earlier| *earlier != id);
         if self.superseded.len() > SUPERSEDED_MAX {

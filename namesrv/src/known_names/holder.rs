@@ -18,7 +18,7 @@ const REPORTED_FOR: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Holder {
-    /// The last store that has named its id; 0 for none. It stays while its broker runs an earlier release.
+    /// The last store that has named its id; 0 for none. It stays while a broker without an id has the name.
     pub(super) store: u64,
     pub(super) address: String,
     /// Whether a Raft group has had the name. Their claims then decide on replicas.

@@ -4,6 +4,7 @@ mod change_filter;
 mod dead_letters;
 mod full_disk;
 mod guarantees;
+mod master_slave;
 mod message_kinds;
 mod new_consumer_group;
 mod overload;
