@@ -1,9 +1,11 @@
-//! Keeps the records of the broker names on disk: their Raft groups in one file, and their masters in a second one beside it.
+//! Keeps the records of the broker names on disk: their Raft groups in one file, and their masters and topics in a second one beside it.
 //!
 //! Always true: no route waits for this file or fails with it. Without it the name server learns the groups again from their leaders.
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use daemon::Saver;
@@ -14,10 +16,12 @@ use runtime::Runtime;
 use serde::de::DeserializeOwned;
 
 use crate::known_names::KnownNames;
-use crate::state::keep;
+use crate::state::{State, keep};
 
 /// The shortest time between two writes, whatever the number of groups.
 const WRITES_APART: Duration = Duration::from_millis(200);
+/// The shortest time between two rounds of snapshots. Each snapshot looks at every topic, and may cause a write of megabytes.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 /// A group that runs registers within this time after the name server's start: its replicas try every 2 s.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(10);
 
@@ -25,8 +29,10 @@ const REGISTERED_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct GroupFile {
     pub(crate) names: Mutex<KnownNames>,
-    /// The file of masters as it was last written. It changes far less often than that of groups.
-    saved_masters: Mutex<Vec<u8>>,
+    /// Whether the file of masters is outdated. It is larger than that of groups, and changes far less often.
+    has_unsaved_masters: AtomicBool,
+    /// Learns of every request that may have changed the route table.
+    pub(crate) snapshots: Saver,
     saver: Saver,
     /// Locked while the file is written.
     path: Mutex<Option<PathBuf>>,
@@ -40,7 +46,8 @@ impl GroupFile {
         let masters = read(&*disk, path.as_deref().map(masters_path), "masters");
         Self {
             names: Mutex::new(KnownNames::read(groups, masters)),
-            saved_masters: Mutex::default(),
+            has_unsaved_masters: AtomicBool::new(false),
+            snapshots: Saver::default(),
             saver: Saver::default(),
             path: Mutex::new(path),
             disk,
@@ -51,7 +58,9 @@ impl GroupFile {
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut KnownNames) -> T) -> T {
         let mut names = self.names.lock();
         let outcome = change(&mut names);
-        if std::mem::take(&mut names.is_changed) {
+        let changed = std::mem::take(&mut names.changed);
+        self.has_unsaved_masters.fetch_or(changed.masters, SeqCst);
+        if changed.groups || changed.masters {
             self.saver.note_change();
         }
         outcome
@@ -63,15 +72,14 @@ impl GroupFile {
         let Some(path) = &*path else { return Ok(()) };
         let names = self.names.lock();
         let groups = serde_json::to_vec_pretty(&names.groups()).expect("the keys are texts");
-        let masters = serde_json::to_vec_pretty(&names.masters()).expect("the keys are texts");
+        let masters = self.has_unsaved_masters.swap(false, SeqCst).then(|| names.masters());
         drop(names);
-        keep(&*self.disk, path, &groups)?;
-        let mut saved = self.saved_masters.lock();
-        if *saved != masters {
-            keep(&*self.disk, &masters_path(path), &masters)?;
-            *saved = masters;
-        }
-        Ok(())
+        let saved = keep(&*self.disk, path, &groups);
+        let Some(masters) = masters else { return saved };
+        let masters = serde_json::to_vec_pretty(&masters).expect("the keys are texts");
+        let saved = saved.and_then(|()| keep(&*self.disk, &masters_path(path), &masters));
+        self.has_unsaved_masters.fetch_or(saved.is_err(), SeqCst);
+        saved
     }
 
     /// Why the file is outdated, while writes fail.
@@ -92,6 +100,40 @@ impl GroupFile {
     pub(crate) async fn keep_saving(self: Arc<Self>, runtime: Runtime) {
         let file = Arc::clone(&self);
         self.saver.run("the known Raft groups", WRITES_APART, &runtime, move || file.save()).await;
+    }
+}
+
+impl State {
+    /// Records the snapshots of the broker names after each change. Runs until it is dropped.
+    pub(crate) async fn keep_recording_snapshots(self: Arc<Self>) {
+        let state = Arc::clone(&self);
+        let record = move || {
+            state.record_snapshots();
+            Ok::<(), Infallible>(())
+        };
+        let snapshots = &self.group_file.snapshots;
+        snapshots.run("the topics of the broker names", SNAPSHOT_INTERVAL, &self.runtime, record).await;
+    }
+
+    /// Writes the changes that still wait for their turn.
+    pub(crate) async fn flush_names(self: &Arc<Self>) -> Result<(), DiskError> {
+        let state = Arc::clone(self);
+        let flush = move || {
+            state.record_snapshots();
+            if state.group_file.has_unsaved_masters.load(SeqCst) { state.group_file.save() } else { Ok(()) }
+        };
+        self.runtime.blocking(flush).await
+    }
+
+    fn record_snapshots(&self) {
+        let changed = std::mem::take(&mut self.table.write().changed_names);
+        for name in changed {
+            // The lock is held until the snapshot is recorded, so that it cannot overwrite that of a later departure.
+            let table = self.table.read();
+            if let Some(snapshot) = table.snapshot(&name) {
+                self.group_file.change(|names| names.note_snapshot(&name, snapshot, None));
+            }
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The name server: a route table and its housekeeping.
 //!
 //! Brokers register here every 30 seconds, and clients look up the queues of a topic. Everything but the small KV
-//! configuration and the identities of Raft groups lives in memory and is rebuilt from registrations; name servers never talk to each other. The rules
+//! configuration and the records of the broker names lives in memory and is rebuilt from registrations; name servers never talk to each other. The rules
 //! are in [`RouteTable`], which knows no socket and no clock; [`NameServer`] connects it to both.
 
 mod address_server;
@@ -10,13 +10,14 @@ mod command;
 mod config;
 mod departures;
 mod error;
+mod forgotten_brokers;
 mod group_file;
 mod guard;
 mod known_names;
 mod kv_config;
-mod lost_brokers;
 mod metrics;
 mod name_server;
+mod name_snapshot;
 mod order_file;
 mod ordered_topics;
 mod other_machines;
@@ -40,6 +41,7 @@ pub use error::{NameTaken, NamesrvError, Refusal};
 pub use kv_config::{KvConfig, Namespace, ORDER_TOPIC_CONFIG};
 pub use metrics::REQUESTS;
 pub use name_server::{NameServer, run};
+pub use name_snapshot::NameSnapshot;
 pub use registration::{Master, Registered, Registration};
 pub use removal::Removal;
 pub use requests::RAFT_GROUP;

@@ -90,8 +90,9 @@ impl NameServer {
         let file = &state.group_file;
         let (awaiting, saving) =
             (Arc::clone(file).await_groups(), Arc::clone(file).keep_saving(runtime.clone()));
+        let recording = Arc::clone(&state).keep_recording_snapshots();
         tasks.until_stopped("known groups", async move {
-            tokio::join!(biased; awaiting, saving);
+            tokio::join!(biased; awaiting, saving, recording);
         });
         tasks.until_stopped("ordered topics", Arc::clone(&state).keep_saving_order());
         let client = RemotingClient::new(ClientConfig::default(), network.clone(), Arc::new(NoRequests));
@@ -122,6 +123,10 @@ impl NameServer {
     /// Stops its own tasks first, then the sockets, which wait until all requests are answered, then the files.
     pub async fn stop(self) {
         self.tasks.stop(STOP_TIMEOUT).await;
+        // Before the sockets close, because the brokers that leave with them are not down.
+        if let Err(error) = self.state.flush_names().await {
+            tracing::error!(%error, "failed to save the records of the broker names");
+        }
         // The metrics page borrows the servers only while it is written, and has stopped.
         for server in Arc::into_inner(self.servers).unwrap_or_default().into_iter().rev() {
             server.stop().await;

@@ -293,7 +293,7 @@ impl RouteTable {
         let is_changed = is_changed || had_master != broker.has_master();
         let names = self.clusters.entry(new.broker.cluster.clone()).or_default();
         if names.insert(new.broker_name.clone()) || is_changed {
-            self.generation += 1;
+            self.name_changed(&new.broker_name);
         }
         entered
     }

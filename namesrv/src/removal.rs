@@ -6,9 +6,7 @@
 
 use std::time::Instant;
 
-use protocol::{perm, topic};
-
-use crate::lost_brokers::Lost;
+use crate::name_snapshot::NameSnapshot;
 use crate::route_table::{BrokerAddress, MinIdChange, Queues, RouteTable};
 
 /// The brokers that left, and the consequences.
@@ -22,8 +20,8 @@ pub struct Removal {
     pub connections: Vec<u64>,
     /// Broker names whose smallest id is gone.
     pub min_id_changes: Vec<MinIdChange>,
-    /// Broker names that are gone although they were not drained.
-    pub lost: Vec<(String, Lost)>,
+    /// The broker names whose last process has left, with what each had.
+    pub vacated: Vec<(String, NameSnapshot)>,
 }
 
 impl RouteTable {
@@ -65,10 +63,10 @@ impl RouteTable {
             self.record_ordered();
             let Some(live) = self.live.remove(&broker) else { continue };
             removal.connections.push(live.connection);
-            if self.is_last_writable(&live.broker_name, &broker) {
-                let reopened = self.brokers.get(&live.broker_name).and_then(|known| known.reopened);
-                let topics = self.queues_of(&live.broker_name).map(|(name, _)| name);
-                removal.lost.push((live.broker_name.clone(), Lost::new(broker.clone(), topics, reopened)));
+            if self.is_only_process(&live.broker_name, &broker)
+                && let Some(snapshot) = self.snapshot(&live.broker_name)
+            {
+                removal.vacated.push((live.broker_name.clone(), snapshot));
             }
             removal.min_id_changes.extend(self.remove_address(&live.broker_name, &broker));
             removal.gone.push(broker);
@@ -79,13 +77,8 @@ impl RouteTable {
         removal
     }
 
-    /// Whether this is the only process of a broker name, and producers may send to that name. A consumer group that connects
-    /// to a closed name creates writable topics for its retries and dead letters, which do not count.
-    fn is_last_writable(&self, broker_name: &str, process: &BrokerAddress) -> bool {
-        let mut queues =
-            self.queues_of(broker_name).filter(|(name, _)| !topic::is_retry(name) && !topic::is_dlq(name));
+    fn is_only_process(&self, broker_name: &str, process: &BrokerAddress) -> bool {
         self.brokers.get(broker_name).is_some_and(|broker| broker.addresses.values().eq([&process.address]))
-            && queues.any(|(_, queues)| perm::is_writable(queues.perm))
     }
 
     /// The topics of a broker name, with their queues there.

@@ -70,7 +70,7 @@ impl Handler for Requests {
             let answer = dispatch(&self.state, &request);
             let is_change = |code| code == RequestCode::RegisterBroker || CHANGES.contains(&code);
             if command.request_code().is_some_and(is_change) {
-                self.state.order_file.saver.note_change();
+                self.state.note_table_change();
             }
             if let Some(answer) = answer {
                 reply(&self.state, connection, &command, answer);
@@ -192,7 +192,7 @@ fn reply(state: &State, connection: &Connection, command: &RemotingCommand, answ
         && command.ext_fields.contains(LOST_BROKERS)
         && command.request_code() == Some(RequestCode::GetRouteInfoByTopic)
     {
-        let lost = clients::lost_brokers(state, command.ext_fields.get("topic"), state.runtime.now());
+        let lost = clients::lost_brokers(state, command.ext_fields.get("topic"));
         answer.ext_fields.insert(LOST_BROKERS, &lost);
     }
     if !command.is_oneway() {

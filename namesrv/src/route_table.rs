@@ -204,6 +204,8 @@ pub struct RouteTable {
     pub(crate) ordered_revision: u64,
     /// The generation at which `ordered` was last brought up to date.
     pub(crate) recorded_generation: u64,
+    /// The broker names whose [`NameSnapshot`](crate::NameSnapshot) may have changed since it was last recorded.
+    pub(crate) changed_names: BTreeSet<String>,
 }
 
 impl RouteTable {
@@ -226,6 +228,14 @@ impl RouteTable {
     /// Notes a change outside the table that affects answers.
     pub fn changed(&mut self) {
         self.generation += 1;
+    }
+
+    /// Notes a change of a broker name's addresses or topics.
+    pub(crate) fn name_changed(&mut self, broker_name: &str) {
+        self.generation += 1;
+        if !self.changed_names.contains(broker_name) {
+            self.changed_names.insert(broker_name.to_owned());
+        }
     }
 
     /// How many broker processes are registered.
@@ -262,7 +272,7 @@ impl RouteTable {
                 self.queue_entries += 1;
             }
         }
-        self.generation += 1;
+        self.name_changed(broker_name);
     }
 
     /// Removes a broker name from the topics for which `goes` is true; topics without a broker are removed.
@@ -278,7 +288,9 @@ impl RouteTable {
             !topic.queues.is_empty()
         });
         self.queue_entries -= dropped;
-        self.generation += u64::from(is_changed);
+        if is_changed {
+            self.name_changed(broker_name);
+        }
     }
 
     /// Clears the write bit of all queues of a broker name; returns how many topics it has.
@@ -294,7 +306,7 @@ impl RouteTable {
                 count += 1;
             }
         }
-        self.generation += 1;
+        self.name_changed(broker_name);
         count
     }
 }

@@ -143,11 +143,8 @@ fn a_closed_raft_group_whose_replicas_stop_in_turn_is_lost_only_if_it_has_served
         table.wipe_write_perm("broker-a");
         table.connection_closed(1);
         accept(&mut table, raft(0, 2, 6));
-        let (mut lost, now) = (crate::lost_brokers::LostBrokers::default(), Instant::now() + served);
-        for (name, one) in &table.connection_closed(2).lost {
-            lost.add(name, one, now);
-        }
-        assert_eq!(lost.recent(now).contains_key("broker-a"), is_lost);
-        assert_eq!((lost.lacks("broker-a", "T"), lost.lacks("broker-a", "other")), (false, is_lost));
+        let [(_, snapshot)] = &table.connection_closed(2).vacated[..] else { panic!("one name leaves") };
+        assert_eq!(snapshot.at_departure(Instant::now() + served).is_open, is_lost);
+        assert!(snapshot.topics.contains("T") && !snapshot.topics.contains("other"));
     }
 }

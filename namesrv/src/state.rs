@@ -23,10 +23,10 @@ use tokio::sync::mpsc;
 use crate::config::Config;
 use crate::departures::{Departure, Departures};
 use crate::error::NamesrvError;
+use crate::forgotten_brokers::ForgottenBrokers;
 use crate::group_file::GroupFile;
 use crate::guard::Guard;
 use crate::kv_config::{self, KvConfig};
-use crate::lost_brokers::{ForgottenBrokers, LostBrokers};
 use crate::metrics::Counters;
 use crate::order_file::OrderFile;
 use crate::reachability::Reachability;
@@ -51,7 +51,6 @@ pub(crate) struct State {
     tls: TlsFiles,
     pub(crate) table: RwLock<RouteTable>,
     pub(crate) cache: Mutex<RouteCache>,
-    pub(crate) lost: Mutex<LostBrokers>,
     pub(crate) forgotten: Mutex<ForgottenBrokers>,
     pub(crate) departures: Mutex<Departures>,
     pub(crate) refusals: Mutex<Refusals>,
@@ -65,6 +64,8 @@ pub(crate) struct State {
     pub(crate) counters: Counters,
     pub(crate) runtime: Runtime,
     pub(crate) started: Instant,
+    /// The start in milliseconds since 1970.
+    pub(crate) started_ms: i64,
     /// Connections over which brokers have registered, so that a silent one can be closed.
     registered: Mutex<HashMap<u64, Arc<Connection>>>,
     notices: mpsc::Sender<Notice>,
@@ -88,7 +89,6 @@ impl State {
             table: RwLock::new(table),
             order_file,
             cache: Mutex::default(),
-            lost: Mutex::default(),
             forgotten: Mutex::default(),
             departures: Mutex::default(),
             refusals: Mutex::default(),
@@ -99,6 +99,7 @@ impl State {
             disk,
             counters: Counters::default(),
             started: runtime.now(),
+            started_ms: runtime.unix_ms(),
             runtime: runtime.clone(),
             registered: Mutex::default(),
             notices,
@@ -114,6 +115,12 @@ impl State {
     /// Records a refusal for `mqadmin doctor`.
     pub(crate) fn note_refusal(&self, refused: Refused<'_>, peer: SocketAddr, reason: &dyn Display) {
         self.refusals.lock().note(refused, peer.ip(), reason, self.runtime.now());
+    }
+
+    /// Has the records that are derived from the route table brought up to date.
+    pub(crate) fn note_table_change(&self) {
+        self.order_file.saver.note_change();
+        self.group_file.snapshots.note_change();
     }
 
     /// Remembers a connection that carried a registration.
@@ -179,8 +186,9 @@ impl State {
             self.departures.lock().add(name, &broker.address, how, self.runtime.now());
             tracing::info!(cluster = broker.cluster, address = broker.address, "broker unregistered: {why}");
         }
-        for (name, lost) in &removal.lost {
-            self.lost.lock().add(name, lost, self.runtime.now());
+        for (name, snapshot) in &removal.vacated {
+            let snapshot = snapshot.at_departure(self.runtime.now());
+            self.group_file.change(|names| names.note_snapshot(name, snapshot, Some(self.runtime.unix_ms())));
         }
         removal.min_id_changes.iter().for_each(|change| self.notify_members(change));
     }

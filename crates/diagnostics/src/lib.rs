@@ -456,8 +456,12 @@ facts! {
         cluster: String,
         /// That process.
         address: String,
-        /// The time since then.
+        /// The time since then; since the name server's start if it has not seen the process leave.
         ago_ms: i64,
+        /// Whether it left over a day ago, or before the name server's start. A change then misses it only if it had the resource.
+        is_long_absent: bool,
+        /// Whether a new broker name has taken its place. Only a deletion then misses it.
+        is_replaced: bool,
     }
 
     /// How one broker process has left a name server in the last hour.

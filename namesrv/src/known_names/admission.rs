@@ -90,7 +90,7 @@ impl KnownNames {
         now: Instant,
     ) -> Admission {
         let mut unknown = Record::default();
-        let Record { holder, group, history } =
+        let Record { holder, group, history, .. } =
             self.records.get_mut(applicant.broker_name).unwrap_or(&mut unknown);
         let hides_group = applicant.is_empty && group.as_ref().is_some_and(Group::has_messages);
         let is_starting = now < started + REGISTERED_WITHIN;
@@ -104,7 +104,7 @@ impl KnownNames {
                     let is_rival = !applicant.is_promoted && !applicant.is_serving();
                     // A rival that has waited for long asks as soon as the name server has started.
                     let is_newcomer = applicant.is_empty && !(applicant.was_refused && is_starting);
-                    self.is_changed |= is_rival && holder.note_rival(applicant, is_newcomer, now);
+                    self.changed.masters |= is_rival && holder.note_rival(applicant, is_newcomer, now);
                     refusal
                 }
                 Some(contested) => contested,
@@ -132,10 +132,10 @@ impl KnownNames {
             self.make_room(table);
             let record = self.records.entry(applicant.broker_name.to_owned()).or_default();
             let holder = record.holder.get_or_insert_default();
-            self.is_changed |= holder.pass_to(applicant, now);
+            self.changed.masters |= holder.pass_to(applicant, now);
             // A replica's claim says whether its group has messages.
             if !applicant.is_replica && !applicant.is_empty {
-                self.is_changed |= record.history.note_master(holder.store, applicant);
+                self.changed.masters |= record.history.note_master(holder.store, applicant);
             }
         }
     }

@@ -193,11 +193,11 @@ impl KnownNames {
         if group.has_member(claim) {
             group.replicas.insert(address.to_owned(), Replica { has_registered: true, leads });
         }
-        self.is_changed |= before.as_ref() != Some(&group);
+        self.changed.groups |= before.as_ref() != Some(&group);
         let record = self.records.entry(name.to_owned()).or_default();
         // A replica without id 0 can be the first to report a message. Its later reports say nothing of who has the name.
         if !group.is_empty && (counts || before.is_some_and(|before| before.is_empty)) {
-            self.is_changed |= record.history.note(group.id(), address);
+            self.changed.masters |= record.history.note(group.id(), address);
         }
         record.group = Some(group);
     }

@@ -1,7 +1,9 @@
 //! Who has each broker name: one record for a name, whether a master or a Raft group serves it (docs/adr/0002, docs/adr/0071). Pure.
 //!
 //! `admission` decides whether a process may have the name. `groups` then compares a replica's claim with its group's identity.
+//! `absence` derives the names that are down.
 
+mod absence;
 mod admission;
 mod groups;
 mod history;
@@ -12,6 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use self::absence::LastSeen;
 pub(crate) use self::admission::{Admission, Applicant};
 pub(crate) use self::groups::{Claimant, Group};
 use self::history::History;
@@ -22,8 +25,14 @@ use crate::route_table::{ADDRESSES_MAX, RouteTable};
 #[derive(Debug, Default)]
 pub(crate) struct KnownNames {
     records: BTreeMap<String, Record>,
-    /// Whether the files have to be written.
-    pub(crate) is_changed: bool,
+    pub(crate) changed: ChangedFiles,
+}
+
+/// The files that have to be written.
+#[derive(Debug, Default)]
+pub(crate) struct ChangedFiles {
+    pub(crate) groups: bool,
+    pub(crate) masters: bool,
 }
 
 /// What is known of one broker name.
@@ -34,15 +43,21 @@ struct Record {
     /// The Raft group that has or last had the name.
     group: Option<Group>,
     history: History,
+    /// `None` if the name is closed to producers, or is gone for good.
+    last_seen: Option<LastSeen>,
 }
 
 /// An entry in the file of masters.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MasterEntry {
+    /// Its address is empty if only slaves or followers have registered under the name.
     #[serde(flatten)]
     holder: Holder,
-    /// Release 0.10.0 ignores it, and writes the file without it.
+    /// The files of release 0.10.0 have none.
     history: Option<History>,
+    /// Release 0.11.0 ignores it, and writes the file without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_seen: Option<LastSeen>,
 }
 
 impl KnownNames {
@@ -55,16 +70,17 @@ impl KnownNames {
             record.history.note(group.id(), "");
             record.group = Some(group);
         }
-        for (name, MasterEntry { holder, history }) in masters {
+        for (name, MasterEntry { holder, history, last_seen }) in masters {
             let record = records.entry(name).or_default();
             match history {
                 Some(history) => record.history = history,
                 None if holder.store == 0 && record.group.is_some() => {}
                 None => _ = record.history.note(holder.store, &holder.address),
             }
-            record.holder = Some(holder);
+            record.holder = Some(holder).filter(|holder| !holder.address.is_empty());
+            record.last_seen = last_seen;
         }
-        Self { records, is_changed: false }
+        Self { records, changed: ChangedFiles::default() }
     }
 
     /// The content of the file of groups.
@@ -76,21 +92,26 @@ impl KnownNames {
     }
 
     /// The content of the file of masters.
-    pub(crate) fn masters(&self) -> BTreeMap<&str, MasterEntry> {
-        let entry = |record: &Record| {
-            Some(MasterEntry { holder: record.holder.clone()?, history: Some(record.history.clone()) })
+    pub(crate) fn masters(&self) -> BTreeMap<String, MasterEntry> {
+        let entry = |record: &Record| MasterEntry {
+            holder: record.holder.clone().unwrap_or_default(),
+            history: Some(record.history.clone()),
+            last_seen: record.last_seen.clone(),
         };
-        self.records.iter().filter_map(|(name, record)| Some((name.as_str(), entry(record)?))).collect()
+        let stored =
+            self.records.iter().filter(|(_, record)| record.holder.is_some() || record.last_seen.is_some());
+        stored.map(|(name, record)| (name.clone(), entry(record))).collect()
     }
 
-    /// Lets any broker have the name once its holder has left. The holder stays known, because its consumers may still run. Returns
-    /// whether the name was known.
+    /// Ends the absence of a name, and lets any broker have it once its holder has left. The holder stays known, because its consumers
+    /// may still run. Returns whether the name was known.
     pub(crate) fn forget(&mut self, name: &str) -> bool {
         let Some(record) = self.records.get_mut(name) else { return false };
         let had_rivals = record.holder.as_mut().is_some_and(Holder::forget);
         record.group.iter_mut().for_each(Group::forget);
-        let was_known = record.history.give_up() || had_rivals || record.group.is_some();
-        self.is_changed |= was_known;
+        let was_seen = record.last_seen.take().is_some();
+        let was_known = record.history.give_up() || had_rivals || was_seen || record.group.is_some();
+        self.changed.masters |= was_known;
         was_known
     }
 
@@ -128,27 +149,27 @@ mod tests {
         assert!(!names.records["b"].history.is_empty());
     }
 
-    #[test]
-    fn the_masters_of_release_0_11_0_are_read_whole() {
-        let masters = include_str!("../../tests/golden/masters-0.11.0.json");
+    /// Reads a file of masters, and checks that nothing of it would be lost in the next write.
+    fn read_whole(masters: &str) -> KnownNames {
         let names = KnownNames::read(BTreeMap::new(), serde_json::from_str(masters).unwrap());
         assert_eq!(serde_json::to_string_pretty(&names.masters()).unwrap(), masters.trim_end());
+        names
     }
 
-    /// Release 0.10.0 reads an entry as a [`Holder`].
     #[test]
-    fn the_history_outlasts_a_restart_and_does_not_disturb_a_rollback() {
-        let mut names = KnownNames::default();
-        for (name, stores) in [("unused", &[][..]), ("used", &[u64::MAX, 7])] {
-            let record = names.records.entry(name.to_owned()).or_default();
-            record.holder.get_or_insert_default().store = 9;
-            stores.iter().for_each(|store| _ = record.history.note(*store, "h:1"));
-        }
-        let text = serde_json::to_string(&names.masters()).unwrap();
-        let read = KnownNames::read(BTreeMap::new(), serde_json::from_str(&text).unwrap());
-        let earlier: BTreeMap<String, Holder> = serde_json::from_str(&text).unwrap();
-        for name in ["unused", "used"] {
-            assert_eq!((&read.records[name].history, earlier[name].store), (&names.records[name].history, 9));
-        }
+    fn the_masters_of_release_0_11_0_are_read_whole() {
+        let names = read_whole(include_str!("../../tests/golden/masters-0.11.0.json"));
+        let superseded = 5_272_294_485_792_522_446;
+        assert_eq!(names.records["broker-a"].history.successor_of(superseded), Some("127.0.0.1:10911"));
+        assert!(names.records["broker-b"].history.is_empty());
+        // That release does not record which names were retired, so none of them counts as down.
+        assert!(names.absent(&RouteTable::default(), 0, 0).is_empty());
+    }
+
+    #[test]
+    fn the_masters_of_release_0_12_0_are_read_whole() {
+        let names = read_whole(include_str!("../../tests/golden/masters-0.12.0.json"));
+        assert!(names.records["slaves"].holder.is_none());
+        assert!(names.may_have_had("a", "Orders") && !names.may_have_had("a", "Refunds"));
     }
 }

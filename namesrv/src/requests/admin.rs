@@ -83,11 +83,13 @@ pub(super) fn forget_broker(state: &Arc<State>, request: &Request<'_>) -> Result
         }
         drop(table);
         state.table.write().release_keys(&broker_name);
-        state.order_file.saver.note_change();
-        state.lost.lock().remove(&broker_name);
         state.departures.lock().forget(&broker_name);
         // It counts also if this write fails: a disk that is full must not keep a broker out.
-        if state.group_file.change(|names| names.forget(&broker_name)) {
+        let was_known = state.group_file.change(|names| names.forget(&broker_name));
+        // A name that is still registered gets a new record of its topics.
+        state.table.write().name_changed(&broker_name);
+        state.note_table_change();
+        if was_known {
             state.group_file.save()?;
         }
         state.save_order()?;

@@ -72,9 +72,14 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
     let was_displaced = !first && is_classic && !table.has_id(&new.broker_name, &broker.address);
     let rival = table.holder(&new.broker_name, new.broker_id).filter(|holder| *holder != broker.address);
     let rival = rival.map(str::to_owned);
+    let is_arrival = !table.brokers.contains_key(&new.broker_name);
     let registered = table.register(new, state.runtime.now());
     if matches!(registered, Registered::Accepted { .. }) {
         state.group_file.change(|names| {
+            if is_arrival {
+                let store = applicant.filter(|master| !master.is_copy).and_then(|master| master.store);
+                names.note_arrival(&table, &header.broker_name, &broker, store, state.runtime.unix_ms());
+            }
             applicant
                 .into_iter()
                 .for_each(|applicant| names.note_holder(&table, applicant, state.runtime.now()));
@@ -98,7 +103,6 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
     match registered {
         Registered::Accepted { master, min_id_change } => {
             if first {
-                state.lost.lock().remove(&header.broker_name);
                 state.forgotten.lock().remove(&header.broker_name);
                 tracing::info!(
                     cluster = broker.cluster, address = broker.address, name = %header.broker_name,
@@ -134,7 +138,7 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
     }
 }
 
-/// What a replica says of its group; `None` from other brokers, from earlier releases, and before it has a group.
+/// What a replica says of its group; `None` from other brokers, and before it has a group.
 fn claimant<'a>(
     command: &'a RemotingCommand,
     broker_name: &'a str,

@@ -1,7 +1,5 @@
 //! Requests of clients and tools: routes, the cluster, lists of topics.
 
-use std::time::Instant;
-
 use diagnostics::{
     DEPARTED_BROKERS, DISPLACED_BROKERS, KNOWN_GROUPS, LOST_BROKERS, LostBroker, NAME_SERVER_FACTS, REFUSALS,
     WAITING_REPLICAS,
@@ -15,7 +13,6 @@ use super::{Answer, Request, success};
 use crate::advertised::Audience;
 use crate::error::{Refusal, shown};
 use crate::kv_config::ORDER_TOPIC_CONFIG;
-use crate::lost_brokers::KEPT_FOR;
 use crate::route::keep_zone;
 use crate::route_cache::Form;
 use crate::route_table::RouteTable;
@@ -134,7 +131,7 @@ pub(super) fn cluster_info(state: &State, request: &Request<'_>) -> Answer {
         return Ok(response);
     }
     let now = state.runtime.now();
-    let lost = lost_brokers(state, None, now);
+    let lost = lost_brokers(state, None);
     let departed = serde_json::to_string(&state.departures.lock().recent(now)).expect("the keys are texts");
     let response = response.with_ext(LOST_BROKERS, &lost).with_ext(DEPARTED_BROKERS, &departed);
     if request.is_outside {
@@ -158,18 +155,22 @@ pub(super) fn cluster_info(state: &State, request: &Request<'_>) -> Answer {
     Ok(response.with_ext(REFUSALS, &serde_json::to_string(&refusals).expect("it has no maps")))
 }
 
-/// The broker names that are down, as JSON. One that keys wait for is reported also after a day, and after a restart.
-/// With a topic, the names that did not have it are left out.
-pub(super) fn lost_brokers(state: &State, topic: Option<&str>, now: Instant) -> String {
+/// The broker names that are down, as JSON. With a topic, the names that did not have it are left out.
+pub(super) fn lost_brokers(state: &State, topic: Option<&str>) -> String {
+    let now_ms = state.runtime.unix_ms();
     let table = state.table.read();
-    let recorded = state.lost.lock();
-    let mut lost = recorded.recent(now);
-    let ago_ms = now.saturating_duration_since(state.started).min(KEPT_FOR).as_millis() as i64;
+    let names = state.group_file.names.lock();
+    let mut lost = names.absent(&table, state.started_ms, now_ms);
+    // Sends fail while ordered keys wait for a name. So that name is reported even if it has no record, as after an upgrade.
     for (name, last) in table.awaited_brokers() {
-        let awaited = LostBroker { cluster: last.cluster.clone(), address: last.address.clone(), ago_ms };
-        lost.entry(name).or_insert(awaited);
+        lost.entry(name).or_insert_with(|| LostBroker {
+            cluster: last.cluster.clone(),
+            address: last.address.clone(),
+            ago_ms: (now_ms - state.started_ms).max(0),
+            ..LostBroker::default()
+        });
     }
-    lost.retain(|name, _| topic.is_none_or(|topic| !recorded.lacks(name, topic)));
+    lost.retain(|name, _| topic.is_none_or(|topic| names.may_have_had(name, topic)));
     serde_json::to_string(&lost).expect("the keys are texts")
 }
 

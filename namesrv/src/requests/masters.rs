@@ -33,6 +33,7 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
         }
         let request = Request { connection: &connection, command: &command, is_outside };
         if let Some(answer) = register(&state, &request, keeps_name.then_some(master)) {
+            state.note_table_change();
             reply(&state, &connection, &command, answer);
         }
         // The applicant may have left meanwhile.

@@ -253,7 +253,7 @@ async fn an_operator_ends_the_wait_for_good_while_the_broker_is_down() {
         assert_eq!(site.conf().await, None);
         let site = site.restart().await;
         site.call(registration("a", 0, 1, &ordered(4, 6))).await;
-        assert_eq!((site.conf().await, site.lost().await.as_str()), (None, "{}"));
+        assert_eq!(site.conf().await, None);
     }
 }
 
@@ -261,7 +261,7 @@ async fn an_operator_ends_the_wait_for_good_while_the_broker_is_down() {
 async fn a_topic_that_is_created_on_other_broker_names_inherits_nothing() {
     let site = Site::in_outage("").await.restart().await;
     site.call(registration("c", 0, 3, &ordered(4, 6))).await;
-    assert_eq!((site.conf().await, site.lost().await.as_str()), (None, "{}"));
+    assert_eq!(site.conf().await, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! The promises of the manual that name no mode or protocol. Each module has those of one page.
 
+mod absent_names;
 mod change_filter;
 mod dead_letters;
 mod full_disk;

@@ -1,10 +1,12 @@
 //! What an operator asks of brokers and of the name server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use diagnostics::Diagnostics;
+use diagnostics::{Diagnostics, LOST_BROKERS, LostBroker};
 use protocol::body::{Body, SubscriptionGroupConfig};
+use protocol::header::route_request;
 use protocol::{RemotingCommand, RequestCode};
 use remoting::{ClientConfig, NoRequests, RemotingClient};
 use sim::world::{Group, address};
@@ -52,6 +54,15 @@ impl Site {
     pub async fn ask_name_server(&self, code: RequestCode, name: Group) {
         let request = RemotingCommand::request(code).with_ext("brokerName", &name.name());
         succeeded(self.call(&format!("{}:9876", address(NAME_SERVER)), request).await);
+    }
+
+    /// The broker names of a topic that the name server reports as down.
+    pub async fn absent_names(&self, topic: &str) -> Vec<String> {
+        let request = route_request(topic).with_ext(LOST_BROKERS, "true");
+        let response = succeeded(self.call(&format!("{}:9876", address(NAME_SERVER)), request).await);
+        let json = response.ext_fields.get(LOST_BROKERS).expect("the field was requested");
+        let absent: BTreeMap<String, LostBroker> = serde_json::from_str(json).expect("it is JSON");
+        absent.into_keys().collect()
     }
 
     /// Sends a message to a topic without consumers. Returns the code of the response.

@@ -232,6 +232,15 @@ impl Site {
         self.start_name(FIRST).await;
     }
 
+    /// All machines lose power, also that of the name server. Only the name server and the first broker name start again.
+    pub async fn cut_power_everywhere(&mut self) {
+        let machines = self.names.iter().flatten().chain([self.cluster.machine(NAME_SERVER)]);
+        machines.for_each(|machine| self.cut_power(machine));
+        pass(3).await;
+        self.cluster.machine_mut(NAME_SERVER).start();
+        self.start_name(FIRST).await;
+    }
+
     fn cut_power(&self, machine: &Machine) {
         machine.cut_power_before_writeback();
         machine.set_boot_id(self.surroundings.runtime.random());
