@@ -34,7 +34,8 @@ pub(crate) async fn with_cluster(
     let Some(key) = given.lacks_cluster(command.options) else { return Ok(given.clone()) };
     let mut clusters = Vec::from_iter(session.registered().await?.into_values().map(|broker| broker.cluster));
     // A cluster that is down may be the one that is meant.
-    clusters.extend(session.lost_brokers().await?.into_values().map(|lost| lost.cluster));
+    let absent = session.lost_brokers().await?.into_values().filter(|lost| !lost.is_replaced);
+    clusters.extend(absent.map(|lost| lost.cluster));
     clusters.sort();
     clusters.dedup();
     match &clusters[..] {

@@ -5,6 +5,7 @@
 //!
 //! Always true: a field that is not named keeps its value, a plan with an error changes nothing, and a repeat completes the rest.
 
+mod absent_names;
 mod apply;
 mod deletion;
 mod deny_rules;

@@ -8,7 +8,7 @@ use super::draft::Draft;
 use super::error::ChangeError;
 use super::holdings::{Needs, Survey};
 use super::targets::{Missed, NAME_SERVER, Targets};
-use super::{Change, Kind, Mode, Wanted, order, usage};
+use super::{Change, Kind, Mode, Wanted, absent_names, order, usage};
 use crate::session::Session;
 
 /// The requests that make some changes. It is true when it is made, so apply it at once.
@@ -18,7 +18,7 @@ pub struct Plan {
     pub differences: Vec<Difference>,
     /// What the operator should know first.
     pub warnings: Vec<Warning>,
-    /// The broker names that are down or could not be read. The plan has nothing for them.
+    /// The broker names that the changes concern, and that are down or could not be read. The plan has nothing for them.
     pub missed: Vec<Missed>,
     pub(super) work: Vec<Work>,
     pub(super) name_servers: NameServerWork,
@@ -122,6 +122,7 @@ impl Plan {
         for own in holdings.iter_mut().filter(|own| own.denial.is_some()) {
             super::topic::fill_from_routes(session, own, changes).await;
         }
+        let unaffected = absent_names::take_unaffected(session, &holdings, changes, &mut missed).await?;
         let of_absent = absent_warnings(session, changes, &missed).await?;
         let compared = Vec::from_iter(changes.iter().filter_map(order::compared_topic));
         if let Err(error) = order::read_orders(session, targets, &mut holdings, compared).await {
@@ -140,6 +141,9 @@ impl Plan {
         name_servers.prepare(session, &work).await?;
         warnings.extend(usage::warnings(session, &risks).await);
         warnings.extend(of_absent);
+        if differences.iter().any(|difference| difference.verb != Verb::Delete) {
+            warnings.extend(unaffected.iter().map(|name| absent_names::left_out(name)));
+        }
         Ok(Self { differences, warnings, missed, work, name_servers })
     }
 }

@@ -1,6 +1,6 @@
 //! The broker names that a change is for.
 //!
-//! Always true: a broker name that is down or has no master is among them, so that a change cannot succeed in silence without it.
+//! Always true: a broker name that is down or has no master is among them, so that a change that concerns it cannot succeed in silence.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -159,6 +159,8 @@ fn end_dry_run(call: Call<'_>, plan: &Plan) -> anyhow::Result<()> {
     }
     let missed = Vec::from_iter(plan.missed.iter().map(Missed::to_string));
     ensure!(missed.is_empty(), "the files were not compared with {}", missed.join(", "));
+    // The files do not concern the other absent names.
+    call.session.absences.take();
     if plan.differences.is_empty() {
         writeln!(call.out, "The cluster is as the files say.")?;
         return Ok(());

@@ -77,3 +77,46 @@ fn a_name_that_was_closed_to_producers_is_not_absent() {
     terminal.succeed("updateTopic orders", b"");
     terminal.succeed("tail orders -e", b"");
 }
+
+#[test]
+fn after_a_restart_of_the_name_server_an_absent_name_matters_only_for_what_it_had() {
+    let mut terminal = start();
+    terminal.restart_name_server();
+    terminal.start_broker("a", &[]);
+    let delete = "deleteTopic -c DefaultCluster -t";
+    for line in [
+        "tail orders -e",
+        "updateTopic orders -r 2 -w 2",
+        "updateSubGroup billing",
+        &format!("{delete} orders"),
+    ] {
+        let ended = terminal.run(line, b"");
+        assert!(ended.code == 1 && ended.errors.contains("forgetBroker -b gone"), "{line}: {ended:?}");
+    }
+    assert!(terminal.run("doctor", b"").out.contains("forgetBroker -b gone"));
+    for line in ["updateTopic refunds", "updateSubGroup audit"] {
+        let ended = terminal.run(line, b"");
+        assert!(ended.code == 0 && ended.errors.contains("leaves out gone"), "{line}: {ended:?}");
+    }
+    std::fs::write(terminal.directory.path().join("own.yaml"), "topics:\n  refunds:\n").unwrap();
+    for line in ["applyResources -f own.yaml --dryRun", "tail local -e", &format!("{delete} local")] {
+        terminal.succeed(line, b"");
+    }
+}
+
+#[test]
+fn a_setup_script_succeeds_on_a_broker_that_has_replaced_one_of_another_name() {
+    // The second pair is the host names of two containers.
+    for (former, new, is_reported) in [("first", "second", true), ("c3d4e5f6a1b2", "d4e5f6a1b2c3", false)] {
+        let script = ["updateTopic orders", "updateSubGroup billing"];
+        let mut terminal = Terminal::start(&[former], &[]);
+        script.iter().for_each(|line| _ = terminal.succeed(line, b""));
+        terminal.stop_broker();
+        terminal.start_broker(new, &[]);
+        for line in script.iter().chain(&script) {
+            let ended = terminal.run(line, b"");
+            assert_eq!(ended.code, 0, "{line}: {ended:?}");
+        }
+        assert_eq!(terminal.run("tail orders -e", b"").errors.contains(former), is_reported);
+    }
+}

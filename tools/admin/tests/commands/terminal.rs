@@ -15,6 +15,8 @@ use tempfile::TempDir;
 pub struct Terminal {
     pub brokers: Vec<Broker>,
     pub name_server: NameServer,
+    name_server_disk: Arc<MemDisk>,
+    name_server_config: namesrv::Config,
     pub runtime: tokio::runtime::Runtime,
     pub directory: TempDir,
 }
@@ -34,6 +36,10 @@ fn properties(pairs: &[(&str, &str)]) -> Properties {
         .chain(pairs)
         .for_each(|(key, value)| keys.insert(*key, *value));
     keys
+}
+
+fn start_name_server(config: &namesrv::Config, disk: &Arc<MemDisk>) -> NameServer {
+    NameServer::start(config.clone(), &runtime::Runtime::system(), &Network::Tcp, disk.clone()).unwrap()
 }
 
 /// Waits until a condition holds.
@@ -58,12 +64,30 @@ impl Terminal {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let mut config = namesrv::Config::default();
-        config.update(&properties(settings)).unwrap();
-        let start = async {
-            NameServer::start(config, &runtime::Runtime::system(), &Network::Tcp, Arc::new(MemDisk::new()))
-        };
-        let name_server = runtime.block_on(start).unwrap();
-        Self { brokers: Vec::new(), name_server, runtime, directory: TempDir::new().unwrap() }
+        config.update(&properties(&[&[("kvConfigPath", "/names/kv.json")], settings].concat())).unwrap();
+        let disk = Arc::new(MemDisk::new());
+        Self {
+            brokers: Vec::new(),
+            name_server: runtime.block_on(async { start_name_server(&config, &disk) }),
+            name_server_disk: disk,
+            name_server_config: config,
+            runtime,
+            directory: TempDir::new().unwrap(),
+        }
+    }
+
+    /// Stops all brokers, and restarts the name server on its disk. It gets another port.
+    pub fn restart_name_server(&mut self) {
+        while !self.brokers.is_empty() {
+            self.stop_broker();
+        }
+        let (config, disk) = (&self.name_server_config, &self.name_server_disk);
+        self.runtime.block_on(async {
+            // The field needs a value while the first one stops.
+            let stand_in = start_name_server(config, &Arc::new(MemDisk::new()));
+            std::mem::replace(&mut self.name_server, stand_in).stop().await;
+            std::mem::replace(&mut self.name_server, start_name_server(config, disk)).stop().await;
+        });
     }
 
     /// The configuration of a broker whose store is the directory of its name.
