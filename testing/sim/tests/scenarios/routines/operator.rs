@@ -2,13 +2,22 @@
 //!
 //! `promises::full_disk` has a consumer group and a dead letter that are left behind for good.
 
+use std::time::Duration;
+
 use protocol::body::{Body, UserInfo};
+use protocol::own_fields::FORMER_PASSWORD_TTL;
 use protocol::{RemotingCommand, RequestCode, Secret};
 use workloads::view::User;
 
 use crate::stage::*;
 
-everywhere!(restarts_all_machines_in_turn, retires_a_broker_name, promotes_a_slave, rotates_a_password);
+everywhere!(
+    restarts_all_machines_in_turn,
+    retires_a_broker_name,
+    promotes_a_slave,
+    rotates_a_password,
+    lets_a_password_expire
+);
 
 async fn restarts_all_machines_in_turn(cell: Cell) {
     let mut site = cell.start().await;
@@ -86,4 +95,28 @@ async fn rotates_a_password(cell: Cell) {
     new.send(Letter::new("three")).await;
     old.try_send(Letter::new("refused")).await.expect_err("the former password has ended");
     site.expect_with_duplicates(BILLING, "two three").await;
+}
+
+/// A pipeline replaces a password, and the operator never drops the former one.
+async fn lets_a_password_expire(cell: Cell) {
+    let mut site = cell.start_with(&Site::USERS).await;
+    let request = |code, password: &str| {
+        let (username, user_type) = ("shop".to_owned(), Some("Super".to_owned()));
+        let user =
+            UserInfo { username, user_type, password: Some(Secret::new(password)), ..UserInfo::default() };
+        RemotingCommand::request(code).with_ext("username", "shop").with_body(user.encode())
+    };
+    let shop = |password: &str| User { name: "shop".to_owned(), password: password.to_owned() };
+    site.ask(request(RequestCode::AuthCreateUser, "old")).await;
+    let week = Duration::from_secs(7 * 24 * 60 * 60);
+    let ttl = week.as_millis().to_string();
+    site.ask(request(RequestCode::AddPassword, "new").with_ext(FORMER_PASSWORD_TTL, &ttl)).await;
+    site.outage(Outage::KillLeader).await;
+    let (old, new) = (site.producer_as(shop("old")), site.producer_as(shop("new")));
+    old.send(Letter::new("one")).await;
+    site.skip(week);
+    // A Raft group follows a jump of its clocks after the replicas have compared them, every 10 s.
+    pass(15).await;
+    old.try_send(Letter::new("refused")).await.expect_err("the former password has expired");
+    new.send(Letter::new("two")).await;
 }
