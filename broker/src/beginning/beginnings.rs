@@ -234,7 +234,8 @@ impl Beginnings {
     /// Returns the addresses of the other names that have set their marks.
     async fn run_round(&self, group: &str, topic: &str) -> Vec<String> {
         // Read both before the requests: a group that has not started when a name responds had not started at this position.
-        let (end, outage_end) = (self.end_of_log(), self.topics.offsets.outage_end());
+        let end = self.end_of_log();
+        let outage_end = self.topics.offsets.outage().map(|outage| outage.position);
         let responses = if self.covers(group, topic) {
             round::mark(&self.others, group, topic).await
         } else {
@@ -264,7 +265,7 @@ impl Beginnings {
                     topic,
                     position = mark.position,
                     "a consumer group may have started on another broker name while this one was down or unreachable; it gets the \
-                     messages from this position of the log on"
+                     messages from this position of the log on. If another name is gone for good, run mqadmin forgetBroker"
                 );
             }
             self.marks.lock().set(group, topic, mark, self.topics.runtime.now());

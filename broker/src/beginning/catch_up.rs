@@ -13,7 +13,7 @@ use protocol::{RemotingCommand, RequestCode};
 
 use super::beginnings::Beginnings;
 use super::other_names::Failure;
-use crate::consumer_offset::StartChange;
+use crate::consumer_offset::{Outage, StartChange};
 use crate::log::Leadership;
 
 /// The pause between two attempts.
@@ -49,16 +49,16 @@ pub(super) async fn run(beginnings: Arc<Beginnings>) {
 
 async fn catch_up(beginnings: &Beginnings) {
     let topics = &beginnings.topics;
-    let Some(outage_end) = topics.offsets.outage_end() else { return };
+    let Some(outage) = topics.offsets.outage() else { return };
     // Once this name is in the routes again, the others tell it of each new group.
     topics.registration.register().await;
     let mut progress = Progress::default();
     loop {
-        let is_complete = attempt(beginnings, outage_end, &mut progress).await;
+        let is_complete = attempt(beginnings, outage, &mut progress).await;
         // An unfinished catch-up must outlast a restart: the next outage ends later, and groups would skip what lies between.
-        let pending = (!is_complete).then_some(outage_end);
-        let is_persisted = topics.offsets.persisted_outage_end() == pending
-            || beginnings.persist(vec![StartChange::OutageEnd(pending)]).await.is_ok();
+        let pending = (!is_complete).then_some(outage);
+        let is_persisted = topics.offsets.persisted_outage() == pending
+            || beginnings.persist(vec![StartChange::Outage(pending)]).await.is_ok();
         if is_complete && is_persisted {
             return topics.offsets.finish_catch_up();
         }
@@ -67,11 +67,12 @@ async fn catch_up(beginnings: &Beginnings) {
 }
 
 /// Fetches the groups of the remaining names of this cluster. Returns whether no name remains.
-async fn attempt(beginnings: &Beginnings, outage_end: u64, progress: &mut Progress) -> bool {
+async fn attempt(beginnings: &Beginnings, outage: Outage, progress: &mut Progress) -> bool {
     let Some(mut names) = beginnings.others.of_cluster().await else { return false };
     names.running.retain(|name, _| !progress.finished.contains(name));
     progress.failing_since.retain(|name, _| names.running.contains_key(name));
-    let fetches = names.running.iter().map(|(name, address)| fetch(beginnings, name, address, outage_end));
+    let fetches =
+        names.running.iter().map(|(name, address)| fetch(beginnings, name, address, outage.position));
     let results = join_all(Vec::from_iter(fetches)).await;
     let now = beginnings.topics.runtime.now();
     for (name, result) in names.running.keys().zip(results) {
@@ -80,7 +81,10 @@ async fn attempt(beginnings: &Beginnings, outage_end: u64, progress: &mut Progre
             progress.finished.insert(name.clone());
         }
     }
-    names.running.keys().chain(&names.absent).all(|name| progress.finished.contains(name))
+    // No group has started on a name that was already down before the outage. A clock that was set back says nothing about that.
+    let since_outage_ms = beginnings.topics.store.unix_ms().saturating_sub(outage.last_message_ms);
+    names.absent.retain(|_, absent_ms| since_outage_ms < 0 || *absent_ms <= since_outage_ms);
+    names.running.keys().chain(names.absent.keys()).all(|name| progress.finished.contains(name))
 }
 
 /// Starts the groups that have offsets on another name, and none here.

@@ -47,8 +47,8 @@ pub(super) struct Route {
 pub(super) struct ClusterNames {
     /// The names that have a master, each with its address.
     pub(super) running: BTreeMap<String, String>,
-    /// The names that a name server knows, but lists without a master.
-    pub(super) absent: BTreeSet<String>,
+    /// The names that a name server knows, but lists without a master. Each has been so for at least this many milliseconds.
+    pub(super) absent: BTreeMap<String, i64>,
 }
 
 /// Finds and calls other broker names.
@@ -108,7 +108,12 @@ impl OtherNames {
     /// The other names that a name server knows to be down, whatever their topics are.
     pub(super) async fn lost(&self) -> Option<BTreeSet<String>> {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
-        Some(self.lost_among(&self.ask_name_servers(request).await?).into_keys().collect())
+        Some(
+            self.lost_among(&self.ask_name_servers(request).await?)
+                .into_iter()
+                .map(|(name, _)| name)
+                .collect(),
+        )
     }
 
     /// Returns `None` if no name server responds.
@@ -125,13 +130,16 @@ impl OtherNames {
                 if let Some(master) = data.broker_addrs.remove(&0) {
                     names.running.insert(name, master);
                 } else {
-                    names.absent.insert(name);
+                    names.absent.insert(name, 0);
                 }
             }
         }
-        let mut lost = self.lost_among(&responses);
-        lost.retain(|_, lost| lost.cluster.is_empty() || lost.cluster == cluster);
-        names.absent.extend(lost.into_keys());
+        for (name, lost) in self.lost_among(&responses) {
+            if lost.cluster.is_empty() || lost.cluster == cluster {
+                let absent_ms = names.absent.entry(name).or_insert(lost.ago_ms);
+                *absent_ms = lost.ago_ms.min(*absent_ms);
+            }
+        }
         self.last_known.lock().clone_from(&names.running);
         Some(names)
     }
@@ -150,13 +158,13 @@ impl OtherNames {
         let addresses: BTreeMap<String, String> = others
             .filter_map(|data| Some((data.broker_name, data.broker_addrs.into_values().next()?)))
             .collect();
-        let lacks_name = self.lost_among(&responses).keys().any(|name| !addresses.contains_key(name));
+        let lacks_name = self.lost_among(&responses).iter().any(|(name, _)| !addresses.contains_key(name));
         self.last_known.lock().extend(addresses.clone());
         Some(Route { addresses, lacks_name })
     }
 
     /// The other names that these responses list as down. RocketMQ's name servers list none.
-    fn lost_among(&self, responses: &[RemotingCommand]) -> BTreeMap<String, LostBroker> {
+    fn lost_among(&self, responses: &[RemotingCommand]) -> Vec<(String, LostBroker)> {
         let lists = responses.iter().filter_map(|response| response.ext_fields.get(LOST_BROKERS));
         let lists = lists.filter_map(|list| serde_json::from_str::<BTreeMap<String, LostBroker>>(list).ok());
         lists.flatten().filter(|(name, _)| **name != *self.broker).collect()

@@ -73,7 +73,7 @@ impl LogOwner for BrokerOwner {
             tracing::warn!(%error, "failed to delete the queues of deleted topics; a new topic may get their messages");
         }
         if is_master {
-            self.offsets.end_outage(store.applied());
+            self.offsets.end_outage(store);
         }
         // A master that waits for its slave must not acknowledge what only the master is known to have.
         if origin == StoreOrigin::Classic && config.store.broker_role != BrokerRole::SyncMaster {
@@ -180,7 +180,7 @@ impl LogOwner for BrokerOwner {
 
     fn begins_to_lead(&self, store: &MessageStore, answered: u64) {
         store.continue_after_power_cut(self.offsets.power_cut_at());
-        self.offsets.end_outage(store.applied());
+        self.offsets.end_outage(store);
         self.features.iter().for_each(|feature| feature.begins_to_lead(store, answered));
     }
 

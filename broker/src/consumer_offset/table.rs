@@ -40,8 +40,8 @@ use self::queue_offset::{NONE, QueueOffset};
 use self::resets::SharedResets;
 use self::slave_commits::SlaveCommit;
 use self::snapshot::{Snapshot, SnapshotOf};
-pub(crate) use self::starts::StartChange;
 use self::starts::Starts;
+pub(crate) use self::starts::{Outage, StartChange};
 use crate::error::BrokerError;
 use crate::state::{Change, Digest, Effect, StateError, Table, TableFile, TableId, cut, decode, encode};
 

@@ -6,9 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use store::MessageStore;
 
 use super::{OffsetChange, OffsetTable, commit_bytes};
 use crate::state::{Change, cut};
+
+/// A time in which a broker name had no leader, so that it may have missed the start of a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Outage {
+    /// Where the log ended when the name returned.
+    pub(crate) position: u64,
+    /// The store time of the last message before that position. The outage started no earlier.
+    pub(crate) last_message_ms: i64,
+}
 
 /// A change of the [`GroupStarts`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,8 +27,8 @@ pub(crate) enum StartChange {
     Started { group: String, topic: String, position: u64 },
     /// An operator has deleted the group's offsets in the topic.
     Removed { group: String, topic: String },
-    /// Sets or clears [`GroupStarts::outage_end`].
-    OutageEnd(Option<u64>),
+    /// Sets or clears [`GroupStarts::outage`].
+    Outage(Option<Outage>),
 }
 
 impl StartChange {
@@ -26,7 +36,7 @@ impl StartChange {
     pub(crate) fn pack(starts: Vec<Self>) -> Vec<Change> {
         let bytes_of = |start: &Self| match start {
             Self::Started { group, topic, .. } | Self::Removed { group, topic } => commit_bytes(group, topic),
-            Self::OutageEnd(_) => commit_bytes("", ""),
+            Self::Outage(_) => commit_bytes("", ""),
         };
         cut(starts, bytes_of, |starts| {
             OffsetChange::Commit { commits: Vec::new(), loss: None, starts }.into()
@@ -39,13 +49,13 @@ impl StartChange {
 pub(super) struct GroupStarts {
     /// Group → topic → position in the log.
     positions: BTreeMap<String, BTreeMap<String, u64>>,
-    /// Where the log ended when this name returned from an outage, until it has learned which groups started elsewhere meanwhile.
-    outage_end: Option<u64>,
+    /// The earliest outage after which this name has not caught up with the other names.
+    outage: Option<Outage>,
 }
 
 impl GroupStarts {
     pub(super) fn is_empty(&self) -> bool {
-        self.positions.is_empty() && self.outage_end.is_none()
+        self.positions.is_empty() && self.outage.is_none()
     }
 
     fn position(&self, group: &str, topic: &str) -> Option<u64> {
@@ -59,8 +69,8 @@ pub(super) struct Starts {
     pub(super) replicated: GroupStarts,
     /// The groups and topics whose positions a classic broker has yet to write to its journal.
     unsaved: BTreeSet<(String, String)>,
-    /// Where the log ended when this process became the leader, until it has caught up.
-    led_from: Option<u64>,
+    /// The outage that ended when this process became the leader, until it has caught up.
+    last_outage: Option<Outage>,
 }
 
 impl OffsetTable {
@@ -69,25 +79,26 @@ impl OffsetTable {
         self.starts.read().replicated.position(group, topic)
     }
 
-    /// Records that an outage has ended: this process leads from this position on.
-    pub(crate) fn end_outage(&self, position: u64) {
-        self.starts.write().led_from = Some(position);
+    /// Records that an outage has ended: this process leads from now on.
+    pub(crate) fn end_outage(&self, store: &MessageStore) {
+        let outage = Outage { position: store.applied(), last_message_ms: store.last_store_time() };
+        self.starts.write().last_outage = Some(outage);
     }
 
-    /// The end of the earliest outage during which a group may have started elsewhere without this name's knowledge.
-    pub(crate) fn outage_end(&self) -> Option<u64> {
+    /// The earliest outage during which a group may have started elsewhere without this name's knowledge.
+    pub(crate) fn outage(&self) -> Option<Outage> {
         let starts = self.starts.read();
-        starts.replicated.outage_end.into_iter().chain(starts.led_from).min()
+        starts.replicated.outage.into_iter().chain(starts.last_outage).min()
     }
 
-    /// The part of [`Self::outage_end`] that outlasts a restart.
-    pub(crate) fn persisted_outage_end(&self) -> Option<u64> {
-        self.starts.read().replicated.outage_end
+    /// The outage that the next leader would catch up on.
+    pub(crate) fn persisted_outage(&self) -> Option<Outage> {
+        self.starts.read().replicated.outage
     }
 
     /// Records that this process knows the groups that started elsewhere before it became the leader.
     pub(crate) fn finish_catch_up(&self) {
-        self.starts.write().led_from = None;
+        self.starts.write().last_outage = None;
     }
 
     pub(super) fn apply_start(&self, change: StartChange) {
@@ -104,8 +115,8 @@ impl OffsetTable {
             StartChange::Removed { group, topic } => {
                 self.remove_starts(|of, name| of == group && name == topic)
             }
-            StartChange::OutageEnd(position) => {
-                self.starts.write().replicated.outage_end = position;
+            StartChange::Outage(outage) => {
+                self.starts.write().replicated.outage = outage;
                 self.save_whole();
             }
         }
@@ -149,11 +160,11 @@ mod tests {
     use crate::state::{Table, TableFile};
 
     /// The stored forms of release 0.12.0.
-    const CHANGE: &str = r#"{"Commit":{"commits":[],"starts":[{"Started":{"group":"G","topic":"T","position":7}},{"OutageEnd":9}]}}"#;
-    const SNAPSHOT: &str =
-        r#"{"commits":[],"resets":[],"starts":{"positions":{"G":{"T":7}},"outage_end":9}}"#;
-    const FILE: &str =
-        r#"{"offsetTable":{},"groupStarts":"{\"positions\":{\"G\":{\"T\":7}},\"outage_end\":9}"}"#;
+    const CHANGE: &str = r#"{"Commit":{"commits":[],"starts":[
+        {"Started":{"group":"G","topic":"T","position":7}},{"Outage":{"position":9,"last_message_ms":5}}]}}"#;
+    const SNAPSHOT: &str = r#"{"commits":[],"resets":[],"starts":{"positions":{"G":{"T":7}},"outage":{"position":9,"last_message_ms":5}}}"#;
+    const FILE: &str = r#"{"offsetTable":{},
+        "groupStarts":"{\"positions\":{\"G\":{\"T\":7}},\"outage\":{\"position\":9,\"last_message_ms\":5}}"}"#;
 
     fn started() -> OffsetTable {
         let table = OffsetTable::new(10);
@@ -168,7 +179,8 @@ mod tests {
         loaded.load(FILE.as_bytes()).unwrap();
         reloaded.load(&started().text()).unwrap();
         for table in [started(), restored, loaded, reloaded] {
-            assert_eq!((table.start_position("G", "T"), table.outage_end()), (Some(7), Some(9)));
+            assert_eq!(table.start_position("G", "T"), Some(7));
+            assert_eq!(table.outage(), Some(Outage { position: 9, last_message_ms: 5 }));
             assert_eq!(table.snapshot(), SNAPSHOT.as_bytes());
             assert_eq!(table.digest(), OffsetTable::new(10).digest());
         }

@@ -13,6 +13,7 @@ everywhere!(
     a_group_skips_nothing_after_two_outages_and_restarts_of_all_servers,
     a_name_that_returns_goes_back_only_to_the_end_of_its_outage,
     a_new_group_gets_no_history_while_a_broker_name_is_stopped,
+    a_new_group_gets_no_history_after_a_restart_beside_a_name_that_had_stopped_before,
     a_new_group_gets_no_history_while_the_brokers_cannot_reach_each_other,
     a_new_group_gets_no_history_while_no_name_server_responds,
     a_change_that_adds_no_queue_copies_nothing_from_other_broker_names,
@@ -140,6 +141,20 @@ async fn a_new_group_gets_no_history_while_a_broker_name_is_stopped(cell: Cell) 
     expect_no_history(&site, 2).await;
     site.send("new").await;
     site.expect(BILLING, "new").await;
+}
+
+async fn a_new_group_gets_no_history_after_a_restart_beside_a_name_that_had_stopped_before(cell: Cell) {
+    let mut site = two_names(cell).await;
+    site.age_orders().await;
+    site.stop_name(SECOND).await;
+    pass(ROUTES).await;
+    site.send("old").await;
+    site.outage(Outage::KillLeader).await;
+    pass(ROUTES).await;
+    site.send(&numbered("old", 2)).await;
+    site.send(&numbered("last", 2)).await;
+    site.consume(Consumer::ALL).await;
+    expect_no_history(&site, 2).await;
 }
 
 async fn a_new_group_gets_no_history_while_the_brokers_cannot_reach_each_other(cell: Cell) {
