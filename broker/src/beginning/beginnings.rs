@@ -237,13 +237,13 @@ impl Beginnings {
         let end = self.end_of_log();
         let outage_end = self.topics.offsets.outage().map(|outage| outage.position);
         let responses = if self.covers(group, topic) {
-            round::mark(&self.others, group, topic).await
+            round::mark(&self.others, &self.topics.store, group, topic).await
         } else {
             Responses::default()
         };
         let mark = if responses.has_started {
             let earlier = self.marks.lock().unused(group, topic);
-            match (earlier, responses.age_ms.map(|age_ms| end.unix_ms.saturating_sub(age_ms))) {
+            match (earlier, responses.started_ms) {
                 (Some(earlier), started_ms) if started_ms.is_none_or(|ms| is_timely(earlier, ms)) => {
                     return responses.marked;
                 }

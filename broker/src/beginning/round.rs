@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use protocol::header::NotificationRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
+use store::MessageStore;
 use tokio::time::{Instant, timeout_at};
 
 use super::other_names::{Failure, OtherNames};
@@ -34,14 +35,15 @@ pub(super) struct Responses {
     pub(super) is_incomplete: bool,
     /// Whether the group has already started on one of the names.
     pub(super) has_started: bool,
-    /// How long ago it started, if one of them knows.
-    pub(super) age_ms: Option<i64>,
+    /// When it started by this broker's clock, if one of them knows. The estimate errs on the early side.
+    pub(super) started_ms: Option<i64>,
 }
 
 /// Has the other names of a topic set their marks for a group, unless it has started there.
-pub(super) async fn mark(others: &OtherNames, group: &str, topic: &str) -> Responses {
+pub(super) async fn mark(others: &OtherNames, store: &MessageStore, group: &str, topic: &str) -> Responses {
     let deadline = Instant::now() + ROUND_TIMEOUT;
     let route = others.route_or_last_known(topic).await;
+    let sent_ms = store.unix_ms();
     let mut calls = Vec::new();
     for address in route.addresses.values() {
         calls.push(timeout_at(deadline, others.call(address, request(group, topic, MARK))));
@@ -51,8 +53,9 @@ pub(super) async fn mark(others: &OtherNames, group: &str, topic: &str) -> Respo
         match result.unwrap_or(Err(Failure::Unavailable)) {
             Ok(response) if response.ext_fields.get(HAS_STARTED) == Some("true") => {
                 let age_ms = response.ext_fields.get(AGE_MS).and_then(|age| age.parse().ok());
+                let started_ms = age_ms.map(|age_ms| sent_ms.saturating_sub(age_ms));
                 responses.has_started = true;
-                responses.age_ms = responses.age_ms.max(age_ms);
+                responses.started_ms = responses.started_ms.into_iter().chain(started_ms).min();
             }
             Ok(_) => responses.marked.push(address.clone()),
             Err(Failure::Refused(_)) => {}

@@ -109,6 +109,8 @@ async fn with_history(cell: Cell) -> Site {
     site.age_orders().await;
     site.send(&numbered("old", 4)).await;
     site.send(&numbered("last", 4)).await;
+    // Sends take no simulated time. A message of the millisecond in which a group starts may count as a later one.
+    tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     site
 }
 
