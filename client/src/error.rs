@@ -252,6 +252,17 @@ impl ClientError {
         }
     }
 
+    /// Whether a broker has rejected the user, or the request for lack of a permission.
+    pub fn is_denial(&self) -> bool {
+        match self {
+            Self::Refused { code, remark, .. } => {
+                auth::is_denial(*code, remark.as_deref().unwrap_or_default())
+            }
+            Self::BudgetSpent { last, .. } => last.is_denial(),
+            _ => false,
+        }
+    }
+
     /// Whether the client has stopped.
     pub(crate) fn is_stopped(&self) -> bool {
         use RemotingError::Stopped;

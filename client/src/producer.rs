@@ -14,7 +14,7 @@ use crate::config::ProducerConfig;
 use crate::error::ClientError;
 use crate::message::Message;
 use crate::routes::REFRESH_GAP;
-use crate::sender::{Sender, Target};
+use crate::sender::{FailedBrokers, Sender, Target};
 
 /// How far an accepted message got. None of these is an error: the message is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl Producer {
     /// Sends a message one-way, without a result.
     pub async fn send_oneway(&self, message: Message) -> Result<(), ClientError> {
         let outgoing = self.sender.prepare(message)?;
-        let queue = self.sender.choose(&outgoing, None).await?;
+        let queue = self.sender.choose(&outgoing, &FailedBrokers::default()).await?;
         let request = self.sender.request(&outgoing, &queue);
         let (core, names) = (&self.sender.core, (queue.broker_name.as_str(), queue.topic.as_str()));
         let address = core.master(names.0, names.1).await?;

@@ -28,13 +28,14 @@ impl Failure {
             | ClientError::NoRoute { .. }
             | ClientError::NoQueue { .. }
             | ClientError::BrokerUnknown { .. } => Self::NotDone,
+            ClientError::Refused { .. } if error.is_denial() => Self::Final,
             ClientError::Refused { code, .. } => Self::of_code(*code),
             _ => Self::Final,
         }
     }
 
-    /// The codes that Java's producers retry (RocketMQ 5.3.3 `DefaultMQProducer.retryResponseCodes`), and those by which a
-    /// broker answers that another one leads.
+    /// The codes that Java's producers retry (RocketMQ 5.3.3 `DefaultMQProducer.retryResponseCodes`) except denials, and
+    /// those by which a broker answers that another one leads.
     fn of_code(code: i32) -> Self {
         match ResponseCode::try_from(code) {
             Ok(
@@ -47,7 +48,6 @@ impl Failure {
             Ok(
                 ResponseCode::SystemError
                 | ResponseCode::TopicNotExist
-                | ResponseCode::NoPermission
                 | ResponseCode::NoBuyerId
                 | ResponseCode::NotInCurrentUnit,
             ) => Self::Unknown,
@@ -60,6 +60,7 @@ impl Failure {
 pub(crate) fn may_be_failover(error: &ClientError) -> bool {
     match error {
         ClientError::Remoting(_) | ClientError::NameServers { .. } => !error.is_stopped(),
+        _ if error.is_denial() => false,
         // A follower reports a forwarded request whose outcome it does not know as a system error.
         _ => {
             Failure::of(error) == Failure::NotDone || error.response_code() == Some(ResponseCode::SystemError)
@@ -162,6 +163,7 @@ mod tests {
             (refused(501), Failure::NotDone),
             (refused(1), Failure::Unknown),
             (refused(17), Failure::Unknown),
+            (refused(16), Failure::Final),
             (refused(13), Failure::Final),
             (refused(29), Failure::Final),
             (refused(123_456), Failure::Final),
@@ -170,6 +172,14 @@ mod tests {
         for (error, failure) in table {
             assert_eq!(Failure::of(&error), failure, "{error}");
         }
+    }
+
+    #[test]
+    fn the_denial_of_rocketmq_4_is_no_failover_although_it_is_a_system_error() {
+        let remark = Some("org.apache.rocketmq.acl.common.AclException: No acl config for ann".to_owned());
+        let denial = ClientError::Refused { peer: "b".to_owned(), code: 1, remark };
+        assert_eq!(Failure::of(&denial), Failure::Final);
+        assert!(!may_be_failover(&denial) && may_be_failover(&refused(1)));
     }
 
     #[test]

@@ -82,6 +82,23 @@ impl Outgoing {
     }
 }
 
+/// The broker names at which the attempts of one send have failed.
+#[derive(Debug, Default)]
+pub(crate) struct FailedBrokers {
+    last: Option<String>,
+    /// Those that have denied the send. They get no second attempt.
+    denied: Vec<String>,
+}
+
+impl FailedBrokers {
+    fn add(&mut self, broker: String, error: &ClientError) {
+        if error.is_denial() {
+            self.denied.push(broker.clone());
+        }
+        self.last = Some(broker);
+    }
+}
+
 /// The sending side; also the inner producer of consumers.
 #[derive(Debug)]
 pub(crate) struct Sender {
@@ -211,37 +228,52 @@ impl Sender {
         let runtime = &self.core.runtime;
         let started = runtime.now();
         let policy = RetryPolicy { budget: self.config.send_timeout, unknown_max: self.config.retries };
-        let (mut attempts, mut unknowns, mut failed_broker) = (0, 0, None::<String>);
+        let (mut attempts, mut unknowns, mut failures) = (0, 0, FailedBrokers::default());
+        let mut choice = self.queue_for(outgoing, target, &failures).await;
         loop {
             let left = policy.budget.saturating_sub(runtime.now() - started);
-            let (broker, outcome) =
-                self.attempt(outgoing, target, failed_broker.as_deref(), attempts > 0, left).await;
+            let (broker, outcome) = self.attempt(outgoing, choice, attempts > 0, left).await;
             let error = match outcome {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             };
             attempts += 1;
-            let failure = Failure::of(&error);
+            let failure = match target {
+                // Another broker name has permissions of its own, and stays open while this one is drained.
+                Target::Any if error.is_denial() && broker.is_some() => Failure::NotDone,
+                _ => Failure::of(&error),
+            };
             unknowns += u32::from(failure == Failure::Unknown);
-            if let (Some(broker), true) = (&broker, failure != Failure::Final) {
-                self.faults.lock().note_failure(broker, runtime.now());
+            if let Some(broker) = broker.filter(|_| failure != Failure::Final) {
+                self.faults.lock().note_failure(&broker, runtime.now());
+                failures.add(broker, &error);
             }
-            match policy.next(failure, attempts, unknowns, runtime.now() - started) {
-                Next::GiveUp if attempts == 1 => return Err(error),
-                Next::GiveUp => {
-                    return Err(ClientError::BudgetSpent {
-                        budget: policy.budget,
-                        attempts,
-                        last: Arc::new(error),
-                    });
-                }
-                Next::Again(pause) => {
-                    tracing::debug!(topic = %outgoing.topic, attempts, %error, "send is tried again");
-                    failed_broker = broker.or(failed_broker);
-                    let left = policy.budget.saturating_sub(runtime.now() - started);
-                    self.core.routes.pause_and_refresh(&outgoing.topic, pause, left).await;
-                }
+            let give_up = |error| match attempts {
+                1 => error,
+                _ => ClientError::BudgetSpent { budget: policy.budget, attempts, last: Arc::new(error) },
+            };
+            let Next::Again(pause) = policy.next(failure, attempts, unknowns, runtime.now() - started) else {
+                return Err(give_up(error));
+            };
+            tracing::debug!(topic = %outgoing.topic, attempts, %error, "send is tried again");
+            let left = policy.budget.saturating_sub(runtime.now() - started);
+            self.core.routes.pause_and_refresh(&outgoing.topic, pause, left).await;
+            choice = self.queue_for(outgoing, target, &failures).await;
+            if choice.as_ref().is_ok_and(|queue| failures.denied.contains(&queue.broker_name)) {
+                return Err(give_up(error));
             }
+        }
+    }
+
+    async fn queue_for(
+        &self,
+        outgoing: &Outgoing,
+        target: Target<'_>,
+        failures: &FailedBrokers,
+    ) -> Result<MessageQueue, ClientError> {
+        match target {
+            Target::Queue(queue) => Ok(queue.clone()),
+            Target::Any => self.choose(outgoing, failures).await,
         }
     }
 
@@ -249,17 +281,13 @@ impl Sender {
     async fn attempt(
         &self,
         outgoing: &Outgoing,
-        target: Target<'_>,
-        failed_broker: Option<&str>,
+        choice: Result<MessageQueue, ClientError>,
         is_retry: bool,
         left: Duration,
     ) -> (Option<String>, Result<SendResult, ClientError>) {
-        let queue = match target {
-            Target::Queue(queue) => queue.clone(),
-            Target::Any => match self.choose(outgoing, failed_broker).await {
-                Ok(queue) => queue,
-                Err(error) => return (None, Err(error)),
-            },
+        let queue = match choice {
+            Ok(queue) => queue,
+            Err(error) => return (None, Err(error)),
         };
         let broker = queue.broker_name.clone();
         let outcome = self.send_once(outgoing, queue, is_retry, left).await;
@@ -311,7 +339,7 @@ impl Sender {
     pub(crate) async fn choose(
         &self,
         outgoing: &Outgoing,
-        failed_broker: Option<&str>,
+        failures: &FailedBrokers,
     ) -> Result<MessageQueue, ClientError> {
         let queues_max = self.config.default_topic_queue_nums;
         let route = self.core.routes.route_to_send(&outgoing.topic, queues_max).await?;
@@ -323,10 +351,13 @@ impl Sender {
         let in_turn = || (0..queues.len()).map(|step| &queues[(turn % queues.len() + step) % queues.len()]);
         let now = self.core.runtime.now();
         let faults = self.faults.lock();
-        let is_other = |queue: &&MessageQueue| failed_broker != Some(queue.broker_name.as_str());
+        let is_allowed = |queue: &&MessageQueue| !failures.denied.contains(&queue.broker_name);
+        let is_other =
+            |queue: &&MessageQueue| is_allowed(queue) && failures.last.as_ref() != Some(&queue.broker_name);
         let queue = in_turn()
             .find(|queue| is_other(queue) && !faults.is_avoided(&queue.broker_name, now))
             .or_else(|| in_turn().find(is_other))
+            .or_else(|| in_turn().find(is_allowed))
             .or_else(|| in_turn().next());
         Ok(queue.expect("the route has queues").clone())
     }

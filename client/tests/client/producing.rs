@@ -302,3 +302,25 @@ async fn a_query_by_key_names_the_broker_whose_result_is_partial_and_keeps_its_m
     assert_eq!(found.messages.len(), 2);
     assert_eq!(admin.query_by_key("T", "k", 32, 0, i64::MAX).await.unwrap().len(), 2);
 }
+
+#[tokio::test]
+async fn a_denied_send_is_not_repeated_at_the_broker_name_that_denied_it() {
+    let cluster = Cluster::start(2, &[("T", 1)]);
+    let producer = producer(&cluster);
+    let [first, second] = [&cluster.brokers[0], &cluster.brokers[1]];
+    // Each broker denies one send, and would accept a repeat.
+    for broker in [first, second] {
+        broker.refuse.lock().push_back(ResponseCode::NoPermission);
+    }
+    assert!(producer.send(Message::new("T", "nowhere")).await.unwrap_err().is_denial());
+    first.refuse.lock().push_back(ResponseCode::NoPermission);
+    let queue = &producer.queues("T").await.unwrap()[0];
+    assert!(producer.send_to(Message::new("T", "pinned"), queue).await.unwrap_err().is_denial());
+    assert!(cluster.bodies().is_empty());
+
+    first.refuse.lock().extend([ResponseCode::NoPermission; 2]);
+    for body in ["one", "two"] {
+        producer.send(Message::new("T", body)).await.unwrap();
+    }
+    assert_eq!(second.bodies(), ["one", "two"]);
+}

@@ -241,7 +241,8 @@ impl Producer {
             matches!(answer.response_code(), Some(ResponseCode::SystemBusy | ResponseCode::FlowControl));
         let error = ClientError::Refused { peer: String::new(), code: answer.code, remark: None };
         let slot = &mut self.slots[number as usize];
-        let failure = Failure::of(&error);
+        // A broker name that is drained denies sends, and the repeat goes to another one.
+        let failure = if error.is_denial() { Failure::Unknown } else { Failure::of(&error) };
         let is_repeated = match failure {
             Failure::NotDone => true,
             Failure::Unknown => slot.repeats < REPEATS_MAX,
