@@ -8,7 +8,7 @@ mod results;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, ClientError, Probe, ResponseCode, TopicRouteData};
+use client::{Client, ClientError, Probe, TopicRouteData};
 use daemon::Tasks;
 use futures_util::future::{join, join_all};
 use protocol::topic::SELF_TEST;
@@ -81,9 +81,7 @@ async fn attempt(probe: &Probe, cluster: &str, broker: &str, body: &str) -> Outc
     match tokio::time::timeout(PERIOD, probe.round_trip(cluster, broker, body)).await {
         Ok(Ok(read)) if read == body.as_bytes() => Outcome::Success(began.elapsed()),
         Ok(Ok(_)) => Outcome::Failure("the acknowledged offset has another message".to_owned()),
-        Ok(Err(error)) if error.response_code() == Some(ResponseCode::NoPermission) => {
-            Outcome::Denied(error.to_string())
-        }
+        Ok(Err(error)) if error.is_denial() => Outcome::Denied(error.to_string()),
         Ok(Err(error)) => Outcome::Failure(error.to_string()),
         Err(_) => Outcome::Failure("the message did not come back within a second".to_owned()),
     }

@@ -49,6 +49,9 @@ pub(crate) struct Probed {
     listed: i64,
     /// Why the last attempt was no success.
     problem: Option<String>,
+    /// Whether the broker has denied the probe since its last success. No attempt counts meanwhile: none could succeed, so a
+    /// single timeout would stand for the whole time.
+    is_denied: bool,
 }
 
 /// The results as the overview shows them.
@@ -62,6 +65,7 @@ pub(crate) struct Availability {
 struct BrokerAvailability {
     name: String,
     is_open: bool,
+    is_denied: bool,
     attempts: u64,
     failures: u64,
     problem: Option<String>,
@@ -78,6 +82,7 @@ impl Results {
         let brokers = self.brokers.iter().map(|(name, probed)| BrokerAvailability {
             name: name.clone(),
             is_open: probed.is_open,
+            is_denied: probed.is_denied,
             attempts: probed.attempts,
             failures: probed.failures,
             problem: probed.problem.clone(),
@@ -121,14 +126,14 @@ impl Results {
     pub(super) fn note_round(&mut self, at: i64, outcomes: impl IntoIterator<Item = (String, Outcome)>) {
         let mut round = Point(at, Point::UNKNOWN, 0.0);
         for (broker, outcome) in outcomes {
+            let Some(probed) = self.brokers.get_mut(&broker) else { continue };
             match outcome {
+                Outcome::Failure(_) if probed.is_denied => continue,
                 Outcome::Success(took) => round.1 = round.1.max(took.as_secs_f32() * 1_000.0),
                 Outcome::Failure(_) => round.2 += 1.0,
                 Outcome::Denied(_) => {}
             }
-            if let Some(probed) = self.brokers.get_mut(&broker) {
-                probed.note(&broker, outcome);
-            }
+            probed.note(&broker, outcome);
         }
         self.rounds.add(round);
     }
@@ -137,10 +142,11 @@ impl Results {
 impl Probed {
     fn new(cluster: &str, is_open: bool) -> Self {
         let (cluster, times) = (cluster.to_owned(), Histogram::new(BOUNDS_US));
-        Self { cluster, attempts: 0, failures: 0, times, is_open, listed: 0, problem: None }
+        Self { cluster, attempts: 0, failures: 0, times, is_open, listed: 0, problem: None, is_denied: false }
     }
 
     fn note(&mut self, broker: &str, outcome: Outcome) {
+        self.is_denied = matches!(outcome, Outcome::Denied(_));
         let problem = match outcome {
             Outcome::Success(took) => {
                 self.attempts += 1;
@@ -220,9 +226,23 @@ mod tests {
             results.note_round(at, [("a".to_owned(), outcome)]);
         }
         let expected = serde_json::json!({
-            "brokers": [{"name": "a", "is_open": true, "attempts": 2, "failures": 1, "problem": "who?"}],
+            "brokers": [{"name": "a", "is_open": true, "is_denied": true, "attempts": 2, "failures": 1, "problem": "who?"}],
             "points": [[1, 250.0, 0.0], [2, null, 1.0], [3, null, 0.0]],
         });
         assert_eq!(serde_json::json!(results.availability()), expected);
+    }
+
+    #[test]
+    fn a_timeout_between_denials_is_no_outage() {
+        let mut results = Results::default();
+        results.note_route(&route(&[("a", 6, 0)]), 0);
+        let mut counts_after = |outcome| {
+            results.note_round(1, [("a".to_owned(), outcome)]);
+            (results.brokers["a"].attempts, results.brokers["a"].failures)
+        };
+        assert_eq!(counts_after(Outcome::Denied("who?".to_owned())), (0, 0));
+        assert_eq!(counts_after(Outcome::Failure("slow".to_owned())), (0, 0));
+        assert_eq!(counts_after(Outcome::Success(Duration::ZERO)), (1, 0));
+        assert_eq!(counts_after(Outcome::Failure("down".to_owned())), (2, 1));
     }
 }
