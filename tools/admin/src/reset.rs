@@ -54,6 +54,11 @@ impl Step {
         (self.next() - self.new).max(0).unsigned_abs()
     }
 
+    /// How many messages the reset gives to a group that has no offset in the queue yet.
+    pub fn first_deliveries(&self) -> u64 {
+        if self.current.is_some() { 0 } else { (self.kept.end - self.new).max(0).unsigned_abs() }
+    }
+
     /// How many messages it skips. Only a reset that goes forward, or to the end, skips the open ones.
     pub fn skipped(&self) -> u64 {
         let ahead = self.new - self.next();
@@ -79,6 +84,11 @@ impl Preview {
     /// How many messages the reset delivers again.
     pub fn repeated(&self) -> u64 {
         self.steps.iter().map(Step::repeated).sum::<u64>() + self.lite.repeated
+    }
+
+    /// How many messages it gives to the group in queues where it has no offset yet.
+    pub fn first_deliveries(&self) -> u64 {
+        self.steps.iter().map(Step::first_deliveries).sum()
     }
 
     /// How many messages it skips.
@@ -289,5 +299,11 @@ mod tests {
             [(0, 3), (0, 0), (0, 5)]
         );
         assert_eq!(effect(20, false, 20..30), (0, 0), "expired messages are not skipped");
+    }
+
+    #[test]
+    fn a_group_without_an_offset_gets_all_messages_from_the_new_one_on() {
+        let step = |current| Step { current, new: 20, kept: 10..50, ..Step::default() };
+        assert_eq!([None, Some(20)].map(|current| step(current).first_deliveries()), [30, 0]);
     }
 }

@@ -156,7 +156,7 @@ async fn dry_run(
 ) -> anyhow::Result<()> {
     let (addresses, group) = (addresses(&call, reset).await?, reset.group);
     let Call { session, out, .. } = call;
-    let (mut repeated, mut skipped) = (0, 0);
+    let (mut repeated, mut skipped, mut first) = (0, 0, 0);
     out.heading(&format!(
         "{:<32}  {:<8}  {:<16}  #newOffset\n",
         "#brokerName", "#queueId", "#currentOffset"
@@ -166,12 +166,20 @@ async fn dry_run(
         ensure!(is_known, "broker {address} has no group {group}: mqadmin updateSubGroup creates it");
         let preview = reset.preview(session, address, queue, offset).await?;
         repeated += preview.repeated();
+        first += preview.first_deliveries();
         skipped += preview.skipped();
         for Step { queue, current, new, .. } in &preview.steps {
             let current = current.unwrap_or(-1);
             let text = format!("{:<32}  {:<8}  {current:<16}  {new}\n", queue.broker_name, queue.queue_id);
             out.show(&text, Shown::body(queue).value("currentOffset", &current).value("newOffset", new))?;
         }
+    }
+    if first > 0 {
+        writeln!(
+            out,
+            "The group would consume {} in queues where it has no offset yet.",
+            several(first, "message")
+        )?;
     }
     Ok(writeln!(out, "The group would consume {} again, and skip {skipped}.", several(repeated, "message"))?)
 }
