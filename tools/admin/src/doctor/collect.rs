@@ -387,6 +387,7 @@ fn failure(error: &AdminError) -> Failure {
     let kind = match error {
         AdminError::Remoting(RemotingError::Closed { .. }) => FailureKind::Closed,
         AdminError::Remoting(RemotingError::ConnectTimeout { .. }) => FailureKind::Unreachable,
+        AdminError::Remoting(RemotingError::Timeout { .. }) => FailureKind::TimedOut,
         AdminError::Remoting(_) => FailureKind::Down,
         _ if error.is(ResponseCode::ServiceNotAvailable) => FailureKind::Down,
         _ if error.is_denial() => FailureKind::Denied,

@@ -226,9 +226,9 @@ fn unreachable(exam: &mut Exam<'_>, broker: &Broker) {
         if matches!(failure.kind, FailureKind::Down | FailureKind::Unreachable) {
             // A name server forgets a broker as soon as its process ends.
             finding.advice(format!(
-                "it is still registered, so its process probably runs. It advertises {address}: set brokerIP1 and listenPort to an address \
-                 that clients reach, which in a container or behind NAT is not its own. Otherwise check its machine, the firewall and the \
-                 TLS settings."
+                "it is still registered, so its process probably runs. If clients have reached it before, check whether it hangs, and its \
+                 machine, the firewall and the TLS settings. Otherwise set brokerIP1 and listenPort to an address that clients reach: it \
+                 advertises {address}, and in a container or behind NAT its own address is not the right one."
             ));
         } else if failure.kind == FailureKind::Closed {
             finding.advice(
