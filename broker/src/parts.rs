@@ -5,7 +5,7 @@
 
 mod pools;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU16;
@@ -63,8 +63,8 @@ pub struct BrokerParts {
     pub config: Arc<LiveConfig>,
     /// The configuration at the start, without the changes of administrators and of its group.
     pub(crate) started_with: Arc<Config>,
-    /// The keys that administration has changed, and that take effect at the next startup.
-    pub(crate) pending_settings: Mutex<BTreeSet<String>>,
+    /// The values that administration has set, and that take effect at the next startup, by key.
+    pub(crate) pending_settings: Mutex<BTreeMap<String, String>>,
     /// The configuration file, to which administration writes its changes.
     pub(crate) config_file: Option<PathBuf>,
     /// Names and addresses.

@@ -27,6 +27,9 @@ const VALUE_BYTES_MAX: usize = 4_096;
 /// RocketMQ 4's `exportConfigs` fails without these, although they have no effect here.
 const EXPORTED: [(&str, &str); 2] = [("filterServerNums", "0"), ("useTLS", "false")];
 
+/// In the response to GET_BROKER_CONFIG: the values that wait for a restart, as a JSON object.
+const PENDING_SETTINGS: &str = "pendingSettings";
+
 /// The keys of which the name servers must learn a change.
 const REGISTERED: [&str; 8] = [
     "brokerIP1",
@@ -46,7 +49,12 @@ pub(super) fn get(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
     let header = GetBrokerConfigResponseHeader { version: version.into() };
     let mut values = parts.config.get().effective(&parts.identity, false);
     EXPORTED.iter().for_each(|(key, value)| values.insert(*key, *value));
-    Ok(success().with_header(&header).with_body(values.to_text()))
+    let mut response = success().with_header(&header).with_body(values.to_text());
+    let pending = parts.pending_settings.lock();
+    if !pending.is_empty() {
+        response = response.with_ext(PENDING_SETTINGS, &serde_json::json!(*pending).to_string());
+    }
+    Ok(response)
 }
 
 /// UPDATE_BROKER_CONFIG. The answer lists the keys that are in force, and those that need a restart. A key after a `-` returns to the
@@ -183,8 +191,10 @@ fn change(
         Err(error) => return Err(error),
     };
     let mut pending = parts.pending_settings.lock();
-    pending.retain(|key| !waiting.contains(key));
-    pending.extend(waiting.iter().filter(|key| current.value(key) != wanted.value(key)).cloned());
+    pending.retain(|key, _| !waiting.contains(key));
+    for key in waiting.iter().filter(|key| current.value(key) != wanted.value(key)) {
+        pending.insert(key.clone(), wanted.value(key).unwrap_or_default());
+    }
     let needs_registration = REGISTERED.iter().any(|key| current.value(key) != next.value(key));
     Ok((
         next,

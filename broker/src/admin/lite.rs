@@ -16,6 +16,7 @@ use protocol::message_group::queue_of_group;
 use protocol::{RequestCode, light, perm};
 
 use super::lite_lag::{self, groups_by_parent};
+use super::lite_search::{LITE_SEARCH, search};
 use crate::consumer_group::Group;
 use crate::error::BrokerError;
 use crate::log::LogError;
@@ -80,7 +81,12 @@ fn of_parent(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         lmq_num: count(parts.store.light().len()),
         lite_topic_count: count(parts.store.light().count_of(topic.name())),
     };
-    Ok(success().with_body(body.encode()))
+    let mut response = success().with_body(body.encode());
+    if let Some(text) = request.command.ext_fields.get(LITE_SEARCH) {
+        let found = search(parts, topic.name(), text);
+        response = response.with_ext(LITE_SEARCH, &serde_json::json!(found).to_string());
+    }
+    Ok(response)
 }
 
 /// GET_LITE_TOPIC_INFO.

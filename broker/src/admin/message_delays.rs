@@ -52,14 +52,16 @@ pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
     vec![Row::new(RequestCode::ListDelayedMessages, Access::Read, Run::waits(parts, list))]
 }
 
-/// The first `count` messages, of one `topic` if the request names it.
+/// The first `count` messages, of one `topic`, or of the topics whose names contain `topicPart` in any case.
 async fn list(parts: Arc<BrokerParts>, request: Request) -> Answer {
     let count = request.field::<usize>("count")?.min(LISTED_MAX);
     let topic = request.command.ext_fields.get("topic").map(str::to_owned);
+    let topic_part = request.command.ext_fields.get("topicPart").unwrap_or_default().to_lowercase();
     let timers = parts.timers.snapshot().await?;
     let there = Arc::clone(&parts);
     let search = move || {
-        let mut search = Search { purges: &there.writer.purges, topic, count, listing: Listing::default() };
+        let mut search =
+            Search { purges: &there.writer.purges, topic, topic_part, count, listing: Listing::default() };
         search.levels(&there)?;
         if let Some((waiting, timers)) = timers {
             search.listing.with_time = waiting;
@@ -92,6 +94,8 @@ pub(super) fn count_in_levels(parts: &BrokerParts) -> u64 {
 struct Search<'a> {
     purges: &'a Purges,
     topic: Option<String>,
+    /// In lower case.
+    topic_part: String,
     count: usize,
     listing: Listing,
 }
@@ -143,7 +147,9 @@ impl Search<'_> {
         }
         let message = MessageView::parse(record)?;
         let topic = message.property(names::REAL_TOPIC).unwrap_or_default();
-        if self.topic.as_deref().is_none_or(|wanted| wanted == topic) && !self.purges.covers(record) {
+        let is_selected = self.topic.as_deref().is_none_or(|name| name == topic)
+            && topic.to_lowercase().contains(&self.topic_part);
+        if is_selected && !self.purges.covers(record) {
             let text =
                 |name| message.property(name).unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect();
             let pending = Pending {

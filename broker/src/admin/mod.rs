@@ -9,6 +9,7 @@ mod deletion;
 mod diagnostics;
 mod lite;
 pub(crate) mod lite_lag;
+mod lite_search;
 mod message_delays;
 mod message_states;
 mod offset_reset;

@@ -147,7 +147,7 @@ fn of_deleted_group(parts: &BrokerParts, group: &str, mut usage: Usage) -> Usage
         }
     }
     if parts.groups.get(group).is_some_and(|known| known.lite().is_some()) {
-        unread += lite_lag::of_all_now(parts).get(group).map_or(0, |lag| lag.messages);
+        unread += lite_lag::of_all_now(parts).get(group).map_or(0, |lag| lag.messages + lag.unclaimed);
     }
     usage.unread.insert(group.to_owned(), unread);
     let subscriber = Subscriber::new(parts, group, &retries);

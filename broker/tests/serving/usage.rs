@@ -122,4 +122,8 @@ async fn a_lite_group_has_read_what_it_has_acknowledged() {
         let usage = of_group(&client, "L", UsageQuery::LiteReset { topic: "P".to_owned(), time_ms }).await;
         assert_eq!((usage.repeated, usage.unread["L"]), (repeated, skipped));
     }
+    // The group has not subscribed to this lite topic yet.
+    lite_groups::send(&client, &["b1", "b2"]).await;
+    assert_eq!(of_group(&client, "L", UsageQuery::Deletion).await.unread["L"], 3);
+    assert_eq!(of_topic(&client, "P", UsageQuery::Deletion).await.unread["L"], 3);
 }
