@@ -1,7 +1,10 @@
 //! The open dead letters of a consumer group: lists, resends and dismisses them (docs/adr/0084-open-dead-letters.md).
 //!
 //! Each queue of a dead-letter topic has one position, which is the offset of [`DEAD_LETTERS_GROUP`]. The dead letters from there on are
-//! open. Always true: a resend moves the position past a dead letter only after a broker has confirmed its redelivery.
+//! open.
+//!
+//! Invariant: a resend moves the position past a dead letter only after a broker has confirmed its redelivery. A tool sends a dead
+//! letter or moves the position only while it holds the queue's lock, and has read the position since it took that lock.
 
 use std::io;
 use std::ops::Range;
@@ -16,6 +19,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag};
 
 use crate::error::AdminError;
 use crate::messages::Found;
+use crate::queue_lock::QueueLock;
 use crate::reset::Reset;
 use crate::session::Session;
 use crate::story::{Plan, Redelivery};
@@ -31,6 +35,7 @@ const PLAIN_BYTES_MAX: usize = 4 << 10;
 pub struct DeadLetters {
     group: String,
     address: String,
+    lock: QueueLock,
     /// The queue.
     pub queue: MessageQueue,
     /// The offsets of its open dead letters. The end does not grow, so a resend ends even if its messages fail again.
@@ -42,7 +47,7 @@ pub struct DeadLetters {
 pub enum Resend {
     /// Nothing changes, and the outcome is a forecast.
     DryRun,
-    /// It is sent unless its broker shows that it was resent before.
+    /// It is sent unless it is closed, or its broker shows that it was resent before.
     Once,
     /// It is sent in any case.
     Again,
@@ -79,9 +84,42 @@ impl DeadLetters {
         for (queue, kept) in stats.offset_table {
             let first = position(session, address, &queue).await?.max(kept.min_offset);
             let open = first.min(kept.max_offset)..kept.max_offset;
-            all.push(Self { group: group.to_owned(), address: address.to_owned(), queue, open });
+            all.push(Self {
+                group: group.to_owned(),
+                address: address.to_owned(),
+                lock: QueueLock::new(),
+                queue,
+                open,
+            });
         }
         Ok(all)
+    }
+
+    /// Takes or renews the queue's lock, and removes from [`Self::open`] what other tools have closed meanwhile. Every change does
+    /// this itself. Call [`Self::unlock`] afterwards, also after an error: otherwise other tools are locked out for a minute.
+    pub async fn lock(&mut self, session: &Session) -> Result<(), AdminError> {
+        if self.lock.is_fresh() {
+            return Ok(());
+        }
+        if !self.lock.acquire(session, &self.address, &self.queue).await? {
+            let (group, broker) = (self.group.clone(), self.queue.broker_name.clone());
+            return Err(AdminError::DeadLettersLocked { group, broker });
+        }
+        match position(session, &self.address, &self.queue).await {
+            Ok(position) => {
+                self.open.start = self.open.start.max(position.min(self.open.end));
+                Ok(())
+            }
+            Err(error) => {
+                self.unlock(session).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Releases the queue's lock, if it was taken.
+    pub async fn unlock(&mut self, session: &Session) {
+        self.lock.release(session, &self.address, &self.queue).await;
     }
 
     /// Reads the first dead letter from `offset` on, and moves `offset` past it. Returns `None` at the end of the open ones.
@@ -145,10 +183,11 @@ impl DeadLetters {
         };
         let offset = letter.message.queue_offset.cast_signed();
         if matches!(outcome, Outcome::Resent | Outcome::AlreadyResent) && offset == self.open.start {
-            if how != Resend::DryRun {
-                self.commit(session, offset + 1).await?;
+            if how == Resend::DryRun {
+                self.open.start = offset + 1;
+            } else {
+                self.dismiss_before(session, offset + 1).await?;
             }
-            self.open.start = offset + 1;
         }
         Ok(outcome)
     }
@@ -160,6 +199,7 @@ impl DeadLetters {
 
     /// Closes the open dead letters before an offset without a delivery, and returns their number.
     pub async fn dismiss_before(&mut self, session: &Session, end: i64) -> Result<i64, AdminError> {
+        self.lock(session).await?;
         let count = (end.min(self.open.end) - self.open.start).max(0);
         if count > 0 {
             self.commit(session, self.open.start + count).await?;
@@ -172,8 +212,20 @@ impl DeadLetters {
         Found { broker: self.queue.broker_name.clone(), address: self.address.clone(), message }
     }
 
-    async fn deliver(&self, session: &Session, letter: &Found, how: Resend) -> Result<Outcome, AdminError> {
+    async fn deliver(
+        &mut self,
+        session: &Session,
+        letter: &Found,
+        how: Resend,
+    ) -> Result<Outcome, AdminError> {
         if how == Resend::Skip {
+            return Ok(Outcome::AlreadyResent);
+        }
+        if how != Resend::DryRun {
+            self.lock(session).await?;
+        }
+        // The lock may have expired while this process was stopped, and another tool may have closed the dead letter then.
+        if how == Resend::Once && letter.message.queue_offset.cast_signed() < self.open.start {
             return Ok(Outcome::AlreadyResent);
         }
         let plan = Plan::of(session, letter, &self.group).await?;

@@ -71,6 +71,17 @@ pub enum AdminError {
         /// Why, and what to do instead.
         reason: String,
     },
+    /// Another console or `mqadmin` holds the lock of a group's dead letters.
+    #[error(
+        "another console or mqadmin is resending the dead letters of group {group} on {broker}: try again when it has \
+         finished. If it was killed, its lock expires within a minute"
+    )]
+    DeadLettersLocked {
+        /// The group's name.
+        group: String,
+        /// The broker name.
+        broker: String,
+    },
     /// What a change would do cannot be found out.
     #[error("{reason}")]
     EffectUnknown {

@@ -38,6 +38,7 @@ mod pretty;
 mod printable;
 mod procedure;
 mod produce;
+mod queue_lock;
 pub mod reset;
 mod resources;
 mod running_info;

@@ -1,6 +1,7 @@
 //! `deadLetters`: lists, resends or dismisses the open dead letters of a consumer group.
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::call::{Call, Command};
 use crate::dead_letters::{DeadLetters, Outcome, Resend};
@@ -72,18 +73,41 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
             last,
         ]))?;
     }
-    for mut letters in queues {
-        if given.has("dismiss") {
-            dismiss(&mut call, &mut letters).await?;
-        } else if given.has("resend") {
-            let outcome = resend(&mut call, &mut letters).await;
-            failures.extend(outcome.err().map(|error| format!("{}: {error}", letters.queue.broker_name)));
-        } else {
+    if given.has("resend") || given.has("dismiss") {
+        failures.extend(close_all(&mut call, queues).await?);
+    } else {
+        for letters in queues {
             letters.list(session, |letter| show(&mut call, letter, None)).await?;
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("; "));
     Ok(())
+}
+
+/// Resends or dismisses the dead letters of each queue, and returns the failures.
+async fn close_all(call: &mut Call<'_>, queues: Vec<DeadLetters>) -> anyhow::Result<Vec<String>> {
+    // A signal that ended the process would leave the lock behind, and an operator could not run the command again at once.
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut failures = Vec::new();
+    for mut letters in queues {
+        let outcome = tokio::select! {
+            biased;
+            _ = interrupt.recv() => None,
+            _ = terminate.recv() => None,
+            outcome = close(call, &mut letters) => Some(outcome),
+        };
+        letters.unlock(call.session).await;
+        let outcome = outcome.ok_or_else(|| anyhow!("interrupted: run the command again to continue"))?;
+        failures.extend(outcome.err().map(|error| format!("{}: {error}", letters.queue.broker_name)));
+    }
+    Ok(failures)
+}
+
+async fn close(call: &mut Call<'_>, letters: &mut DeadLetters) -> anyhow::Result<()> {
+    if !call.given.has(DRY_RUN.key()) {
+        letters.lock(call.session).await?;
+    }
+    if call.given.has("dismiss") { dismiss(call, letters).await } else { resend(call, letters).await }
 }
 
 async fn resend(call: &mut Call<'_>, letters: &mut DeadLetters) -> anyhow::Result<()> {

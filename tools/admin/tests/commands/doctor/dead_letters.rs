@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use admin::dead_letters::{DeadLetters, Outcome, Resend};
 use admin::offsets;
 use admin::session::Session;
 use protocol::body::MessageQueue;
@@ -176,4 +177,29 @@ async fn a_dead_letter_stays_open_until_its_copy_is_stored_where_a_consumer_read
 
     billing.cluster.brokers.pop().unwrap().stop().await.unwrap();
     expect(&billing.cluster, "", &[], false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_tools_resend_each_dead_letter_once() {
+    let billing = Billing::start().await;
+    let (cluster, session) =
+        (&billing.cluster, &Session::start(Some(&billing.cluster.addresses), None, None));
+    billing.join().await;
+    for body in ["one", "two"] {
+        billing.fail(0, "t", body).await;
+    }
+    let open = async || DeadLetters::at(session, &cluster.address(0), "billing").await.unwrap().remove(0);
+    let (mut first, mut second) = (open().await, open().await);
+    let letter = second.next(session, &mut 0).await.unwrap().unwrap();
+
+    first.lock(session).await.unwrap();
+    tokio::join!(expect(cluster, "--resend", &[], false), expect(cluster, "--dismiss", &[], false));
+    assert_eq!(billing.open().await, 2);
+    first.unlock(session).await;
+    expect(cluster, "--resend", &["resent"; 2], true).await;
+
+    // This tool has read the position before that run. It must neither send the dead letter nor move the position back.
+    assert_eq!(second.resend(session, &letter, Resend::Once).await.unwrap(), Outcome::AlreadyResent);
+    assert_eq!(billing.open().await, 0);
+    billing.expect_retries(0, &["one", "two"]).await;
 }
