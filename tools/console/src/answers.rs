@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use admin::AdminError;
 use admin::overlap::ask_all;
-use daemon::Properties;
 use parking_lot::Mutex;
 use protocol::body::{
     ConsumeStats, ConsumerConnection, GroupList, ProducerTableInfo, TopicRouteData, TopicStatsTable,
@@ -16,6 +15,7 @@ use protocol::body::{
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::pages::BrokerSettings;
 use crate::refusal::{cause, explained};
 use crate::watch::now_ms;
 
@@ -73,6 +73,20 @@ impl Late {
         self.0.values().any(|gap| *gap <= Gap::Since(0))
     }
 
+    /// The brokers that did not respond.
+    pub fn unresponsive(&self) -> Vec<String> {
+        self.0
+            .iter()
+            .filter(|(_, gap)| matches!(gap, Gap::Since(_)))
+            .map(|(broker, _)| broker.clone())
+            .collect()
+    }
+
+    /// Whether the page has an earlier response of a broker in place of a current one.
+    pub fn has_old_data(&self, broker: &str) -> bool {
+        self.0.get(broker).is_some_and(|gap| *gap > Gap::Since(0))
+    }
+
     /// Whether the part of a broker is old or missing.
     pub fn has(&self, broker: &str) -> bool {
         self.0.contains_key(broker)
@@ -98,7 +112,7 @@ pub(crate) struct LastAnswers {
     pub groups: Last<ConsumeStats>,
     pub members: Last<ConsumerConnection>,
     pub producers: Last<ProducerTableInfo>,
-    pub configurations: Last<Properties>,
+    pub configurations: Last<BrokerSettings>,
     /// Routes, from any name server.
     pub routes: Last<TopicRouteData>,
 }
@@ -151,9 +165,9 @@ impl Weigh for TopicRouteData {
     }
 }
 
-impl Weigh for Properties {
+impl Weigh for BrokerSettings {
     fn weight(&self) -> usize {
-        self.iter().count()
+        self.values.iter().count()
     }
 }
 

@@ -7,14 +7,22 @@ use daemon::DaemonError;
 use hyper::StatusCode;
 use protocol::NameError;
 
-use crate::refusal::explained;
+use crate::refusal::{described, explained};
 
 /// An error of the console.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConsoleError {
     /// A broker or name server failed or refused a request.
-    #[error("{}", explained(.0))]
+    #[error("{}", described(.0))]
     Admin(#[from] AdminError),
+    /// A broker name did not respond to a request that the page cannot do without.
+    #[error("{broker} did not respond: {}", described(.source))]
+    Unresponsive {
+        /// The broker name.
+        broker: String,
+        /// The error of the request.
+        source: Box<AdminError>,
+    },
     /// A message could not be sent.
     #[error("{}", explained(.0))]
     Client(#[from] ClientError),
@@ -22,7 +30,7 @@ pub(crate) enum ConsoleError {
     #[error(transparent)]
     Daemon(#[from] DaemonError),
     /// The name of a topic or group is not valid.
-    #[error(transparent)]
+    #[error("{}", invalid_name(.0))]
     Name(#[from] NameError),
     /// The port cannot be bound.
     #[error("cannot listen on {address}: {source}")]
@@ -74,6 +82,16 @@ pub(crate) enum ConsoleError {
         what: &'static str,
         /// Its name.
         name: String,
+    },
+    /// No broker that responds has the topic or group.
+    #[error("{} did not respond, and no other broker has the {what} {name}", .down.join(", "))]
+    Unlocated {
+        /// Its kind.
+        what: &'static str,
+        /// Its name.
+        name: String,
+        /// The broker names that may have it.
+        down: Vec<String>,
     },
     /// No broker that responds has the message.
     #[error("message {id} was not found, but it may be on a broker that is down: {}", .down.join(", "))]
@@ -191,6 +209,18 @@ pub(crate) enum ConsoleError {
     },
 }
 
+/// RocketMQ's text for a wrong character is a regular expression.
+fn invalid_name(error: &NameError) -> String {
+    match error {
+        NameError::Characters { what } => {
+            format!(
+                "a {what} name may contain only the letters A to Z and a to z, digits, and the signs - _ % |"
+            )
+        }
+        error => error.to_string(),
+    }
+}
+
 fn extent(applied: &[String], failed: &[String]) -> String {
     let (applied, failed) = (applied.join(", "), failed.join(", "));
     if applied.is_empty() {
@@ -201,12 +231,24 @@ fn extent(applied: &[String], failed: &[String]) -> String {
 }
 
 impl ConsoleError {
+    /// The error of a request to this broker name. A network error has only an address, so the name is added to it.
+    pub fn at(broker: &str, error: AdminError) -> Self {
+        if error.is_silence() {
+            Self::Unresponsive { broker: broker.to_owned(), source: Box::new(error) }
+        } else {
+            Self::Admin(error)
+        }
+    }
+
     /// The status of the answer.
     pub fn status(&self) -> StatusCode {
         match self {
-            Self::Admin(AdminError::Redelivery { .. }) => StatusCode::CONFLICT,
+            Self::Admin(AdminError::Redelivery { .. } | AdminError::DeadLettersLocked { .. }) => {
+                StatusCode::CONFLICT
+            }
             Self::Message { .. } | Self::DownloadTooLarge { .. } => StatusCode::BAD_REQUEST,
             Self::Admin(_)
+            | Self::Unresponsive { .. }
             | Self::Client(_)
             | Self::Change(ChangeError::NoBroker | ChangeError::RouteKept(_))
             | Self::Incomplete { .. } => StatusCode::BAD_GATEWAY,
@@ -218,7 +260,9 @@ impl ConsoleError {
             | Self::InnerUser { .. } => StatusCode::CONFLICT,
             Self::Change(ChangeError::Unknown { .. }) | Self::NoPermission { .. } => StatusCode::NOT_FOUND,
             Self::Change(_) => StatusCode::BAD_REQUEST,
-            Self::Busy | Self::MessageUnavailable { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Busy | Self::Unlocated { .. } | Self::MessageUnavailable { .. } => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Self::NoSuchPath { .. } | Self::Unknown { .. } => StatusCode::NOT_FOUND,
             Self::Name(_) | Self::Value { .. } | Self::Body(_) => StatusCode::BAD_REQUEST,
             Self::Foreign(_) | Self::ReadOnly | Self::ObserverOnly | Self::Unlisted { .. } => {

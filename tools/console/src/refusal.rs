@@ -4,6 +4,8 @@
 
 use std::fmt::Display;
 
+use admin::AdminError;
+
 const WRONG_CREDENTIALS: &str =
     "Wrong credentials: check accessKey and secretKey in the console's configuration";
 const NO_CREDENTIALS: &str =
@@ -41,6 +43,16 @@ pub(crate) fn cause(error: &impl Display) -> Option<&'static str> {
 /// The text of an error, after its cause if that is known.
 pub(crate) fn explained(error: &impl Display) -> String {
     cause(error).map_or_else(|| error.to_string(), |cause| format!("{cause}. ({error})"))
+}
+
+/// Like [`explained`], but a response code, which means nothing to the reader of a page, is left out.
+pub(crate) fn described(error: &AdminError) -> String {
+    match error {
+        AdminError::Refused { peer, remark, .. } if !remark.is_empty() && cause(error).is_none() => {
+            format!("{peer} refused the request: {remark}")
+        }
+        error => explained(error),
+    }
 }
 
 #[cfg(test)]

@@ -30,6 +30,14 @@ function stretches(points, figure) {
   return all.filter((stretch) => stretch.length > 0);
 }
 
+/** The label of a mark that stands at `percent` of the width. It takes the wider side, and leaves room for the axis's numbers. */
+function flag(text, percent, row) {
+  const isLeft = percent > 50;
+  const left = `max(${percent}%, 40px)`;
+  const style = { left, top: `${2 + row * 16}px`, "max-width": isLeft ? `calc(${left} - 40px)` : `calc(100% - ${left})` };
+  return h("span", { class: isLeft ? "flag is-left" : "flag", style, title: text }, text);
+}
+
 /**
  * `points` are `[time, first, second]`, with `null` for an unknown number; `names` name the two lines; `marks` are `{at, text}`, drawn as upright lines.
  * `spanMs` is the least time that the chart shows. The figures share the axis, so they must have one unit; a figure without a name is left out.
@@ -70,7 +78,7 @@ export function chart({ points, names, marks = [], spanMs = 2 * 60000, show = (v
         seen.map((mark) => svg("path", { class: "mark", d: `M${x(mark.at).toFixed(1)} 0V${HIGH}` }, svg("title", {}, mark.text)))),
       h("span", { class: "tick", style: { top: "0" } }, show(top)),
       h("span", { class: "tick", style: { top: "50%" } }, show(top / 2)),
-      seen.slice(-3).map((mark, row) => h("span", { class: x(mark.at) > WIDE / 2 ? "flag is-left" : "flag", style: { left: `${x(mark.at) / 10}%`, top: `${2 + row * 16}px` } }, mark.text)),
+      seen.slice(-3).map((mark, row) => flag(mark.text, x(mark.at) / 10, row)),
       h("div", { class: "pointer", "data-keep": "" })),
     h("div", { class: "times" }, [0, 1, 2, 3].map((part) => h("span", {}, clock(first + ((last - first) * part) / 3, last - first < 600000)))));
 }

@@ -1,7 +1,7 @@
 // Dialogs: a few fields, what they mean, and one order.
 
 import { h } from "./dom.js";
-import { heard, t } from "./language.js";
+import { clauses, heard, isChinese, t } from "./language.js";
 
 /** The servers' numbers have 32 bits. */
 const NUMBER_MAX = 2 ** 31 - 1;
@@ -10,7 +10,8 @@ const NUMBER_MAX = 2 ** 31 - 1;
  * Opens a dialog. A field is `{name, label, value, kind, options, hint, required, min}`; `run` gets the values, and its error is
  * shown where it was caused. With `danger` the button warns, and with `repeat` a name has to be typed first.
  * If the server refuses with warnings, the dialog shows them, and the next `run` gets those that the user has confirmed.
- * @param {{title: string, text?: unknown, fields?: object[], label?: string, danger?: boolean, repeat?: string, run: (values: Record<string, any>, confirmed?: object[]) => Promise<void>}} dialog
+ * A `run` of several requests ends when `isCancelled` returns true, which it does once the dialog is closed.
+ * @param {{title: string, text?: unknown, fields?: object[], label?: string, danger?: boolean, repeat?: string, run: (values: Record<string, any>, confirmed: object[] | undefined, isCancelled: () => boolean) => Promise<void>}} dialog
  */
 export function form({ title, text, fields = [], label = t("Save"), danger = false, repeat, run }) {
   const problem = h("p", { class: "problem", role: "alert" });
@@ -45,10 +46,11 @@ export function form({ title, text, fields = [], label = t("Save"), danger = fal
         submit.disabled = true;
         problem.textContent = "";
         try {
-          await run(values, warnings);
+          await run(values, warnings, () => !dialog.open);
           dialog.close();
         } catch (error) {
-          if (error.warnings) warn(error.warnings);
+          if (!dialog.open) tell(error.message);
+          else if (error.warnings) warn(error.warnings);
           else problem.textContent = error.message;
         }
         submit.disabled = false;
@@ -112,8 +114,15 @@ export function changes(fields, values) {
 
 let vanish;
 
+/** What a deletion has cost at one broker name, from the warning that announced it. */
+function cost(warning) {
+  const [, broker, harms] = warning.match(/ on (\S+) would be deleted, and (.+)$/s) ?? [];
+  if (!broker) return heard(warning);
+  return t("On {0}, {1}.", broker, isChinese ? clauses(harms) : harms.replaceAll(" has ", " had ").replace("its use is", "its use was"));
+}
+
 /** The notice of a deletion, with what it cost at that moment. */
-export const deleted = (name, harms) => [t("{0} deleted.", name), ...harms.map((harm) => t("Confirmed: {0}.", heard(harm)))].join(" ");
+export const deleted = (name, warnings) => [t("{0} deleted.", name), ...warnings.map(cost)].join(" ");
 
 /** Says something for a moment. */
 export function tell(text, link) {

@@ -49,6 +49,12 @@ export const counted = (number, noun) => translated(zh.COUNTED, noun)?.replace("
 export const ruleTitle = (rule) => translated(zh.RULES, rule);
 
 /**
+ * The part of a warning that follows its subject, in the reader's language.
+ * @param {string} text
+ */
+export const clauses = (text) => (isChinese ? zh.CLAUSES.reduce((all, clause) => all.replace(...clause), text) : text);
+
+/**
  * A sentence of the server, such as the headline or an event. One that has no translation stays as it is.
  * @param {string} sentence
  */
@@ -57,5 +63,5 @@ export function heard(sentence) {
   const known = zh.SENTENCES.find(([pattern]) => pattern.test(sentence));
   if (!known) return sentence;
   const text = sentence.replace(...known);
-  return zh.WARNINGS.includes(known) ? zh.CLAUSES.reduce((all, clause) => all.replace(...clause), text) : text;
+  return zh.WARNINGS.includes(known) ? clauses(text) : text;
 }

@@ -87,7 +87,11 @@ function route() {
   const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
   const [name, ...parts] = path.split("/").map(decoded);
   return {
-    name, parts, values: Object.fromEntries(new URLSearchParams(query)), mayChange: session.may_change, mayRead: session.may_read, started: session.started,
+    name, parts, values: Object.fromEntries(new URLSearchParams(query)), mayChange: session.may_change, mayRead: session.may_read,
+    /** The console may restart while a page is open. */
+    get started() {
+      return session.started;
+    },
     /** Changes values of the address without a new page in the history. */
     set: (values) => {
       const kept = Object.entries({ ...route().values, ...values }).filter(([, value]) => value);

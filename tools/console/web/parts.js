@@ -56,16 +56,29 @@ export function setting(brokers, word) {
 }
 
 /**
+ * A button of a pager. It shows the top of the new page, and keeps the keyboard's focus, which a `disabled` one would lose.
+ * @param {unknown} go The function that turns the page, if there is one in this direction.
+ */
+export const pageButton = (text, go) => h("button", {
+  type: "button", "data-key": text, "aria-disabled": !go && "true",
+  onclick: (event) => {
+    if (!go) return;
+    event.target.closest("section, main").scrollIntoView();
+    go();
+  },
+}, text);
+
+/**
  * Steps through a long list.
  * @param {(from: number) => void} go Gets the first row of the part to show.
  */
 export function pager(total, from, shown, go) {
   if (total <= shown && from === 0) return null;
   const last = Math.min(from + shown, total);
-  return h("nav", { class: "pager", "aria-label": t("Pagination") },
-    h("button", { type: "button", disabled: from === 0, onclick: () => go(Math.max(0, from - shown)) }, t("Previous")),
+  return h("nav", { class: "pager", "data-key": "pager", "aria-label": t("Pagination") },
+    pageButton(t("Previous"), from > 0 && (() => go(Math.max(0, from - shown)))),
     h("span", {}, t("{0} to {1} of {2}", count(from + 1), count(last), count(total))),
-    h("button", { type: "button", disabled: last >= total, onclick: () => go(from + shown) }, t("Next")));
+    pageButton(t("Next"), last < total && (() => go(from + shown))));
 }
 
 /**
@@ -117,12 +130,26 @@ export const isIncomplete = (late) => Object.values(late ?? {}).some((gap) => !g
 /** The text for an empty list, unless the list may be empty only for lack of data. */
 export const unless = (late, text) => (isIncomplete(late) ? t("Unknown: the data is incomplete.") : text);
 
+/**
+ * A sum over the brokers. While the data of one is missing it is a lower limit, or a dash in place of 0.
+ * @param {Late} late
+ * @param {number | null | undefined} number
+ * @param {(number: any) => string} [show]
+ */
+export function atLeast(late, number, show = count) {
+  if (!isIncomplete(late)) return show(number);
+  return number ? `≥ ${show(number)}` : count(null);
+}
+
 /** A figure of a poll says its age from this one on. The polls of a large cluster are far apart. */
 const AGED_MS = 15000;
 
-/** The lag of a polled group; a dash if it is unknown, or the group has no committed offsets, such as a broadcasting one. */
-export function lag(group) {
-  const isPart = isIncomplete(group?.late);
+/**
+ * The lag of a polled group; a dash if it is unknown, or the group has no committed offsets, such as a broadcasting one.
+ * `late` is that of the page: the poll knows nothing of a broker name that was down before the console started.
+ */
+export function lag(group, late) {
+  const isPart = isIncomplete(group?.late) || isIncomplete(late);
   if (!group?.topics.length || (isPart && !group.lag)) return count(null);
   return [isPart && "≥ ", count(group.lag), ageOf(group.at) > AGED_MS && h("small", {}, t("as of {0} ago", span(ageOf(group.at))))];
 }

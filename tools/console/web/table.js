@@ -19,6 +19,7 @@ import { t } from "./language.js";
  * @property {{set: (values: object) => void}} [route] For a list that the server sorts.
  * @property {string} [sort] The column by which it does so by default.
  * @property {unknown} [caption]
+ * @property {(row: Row) => unknown} [gap] The text of a line above a row, if rows are missing there.
  * @property {(row: Row) => {key: string, toggle: () => void, content: unknown}} [details] What lies under a row while it is expanded.
  */
 
@@ -93,9 +94,11 @@ export function table(columns, rows, empty = t("No entries."), options = {}) {
   const line = (row) => {
     const details = options.details?.(row);
     /** @param {{target: Element}} event */
-    const onclick = ({ target }) => target.closest("a, button") || getSelection()?.toString() || details?.toggle();
+    const onclick = ({ target }) => target.closest("a, button, input") || getSelection()?.toString() || details?.toggle();
     const handle = details && h("button", { type: "button", class: "fold", "aria-expanded": String(Boolean(details.content)), "aria-label": t("Fold or unfold"), onclick: details.toggle });
+    const gap = options.gap?.(row);
     return [
+      gap && h("tr", { class: "gap", "data-key": `${details?.key} gap` }, h("td", { colspan: columns.length }, gap)),
       h("tr", details && { class: "expands", "data-key": details.key, onclick },
         columns.map(({ name, of, kind }, at) => h("td", { class: kind, "data-name": name }, at === 0 && handle, of(row))), isPlain && h("td", { class: "rest" })),
       details?.content && h("tr", { class: "details", "data-key": `${details.key} details` }, h("td", { colspan: columns.length }, details.content)),

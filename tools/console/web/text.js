@@ -30,6 +30,12 @@ export function bytes(number) {
   return `${unit && number < 100 ? number.toFixed(1) : Math.round(number)} ${units[unit]}`;
 }
 
+/** The control characters that a browser would not show. */
+export const INVISIBLE = /[\0-\x08\v\f\x0e-\x1f\x7f]/g;
+
+/** Unicode's picture of one of them, such as `␀`. */
+export const picture = (character) => (character === "\x7f" ? "␡" : String.fromCharCode(0x2400 + character.charCodeAt(0)));
+
 const two = (number) => String(number).padStart(2, "0");
 
 /** `21:42:07` */

@@ -50,6 +50,7 @@ files! {
     "pages/delayed.js" SCRIPT,
     "pages/lite.js" SCRIPT,
     "pages/dead_letters.js" SCRIPT,
+    "pages/resend.js" SCRIPT,
     "pages/configuration.js" SCRIPT,
     "pages/members.js" SCRIPT,
     "pages/consumers.js" SCRIPT,

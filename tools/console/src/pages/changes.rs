@@ -10,7 +10,7 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::directory::Masters;
 use crate::pages::{all_brokers, creation};
-use crate::refusal::explained;
+use crate::refusal::described;
 
 /// A confirmation covers up to so many times the messages that it showed: the numbers of a busy topic never stand still.
 const GROWTH_MAX: u64 = 2;
@@ -52,6 +52,7 @@ pub(super) async fn apply(
     confirmation: Confirmation,
 ) -> Result<Vec<String>, ConsoleError> {
     let session = &console.session;
+    creation::check_name(&change)?;
     let mut processes = console.directory.listed_processes(session).await?;
     // A name server that has restarted does not know the broker names that were down before.
     for broker in all_brokers(console, &Masters::new()).into_keys() {
@@ -59,8 +60,7 @@ pub(super) async fn apply(
     }
     let mut plan =
         Plan::make(session, &Targets::listed(None, processes), std::slice::from_ref(&change)).await?;
-    let exists = creation::warning(console, &change).await?;
-    plan.warnings.extend(exists.map(Warning::harm));
+    plan.warnings.extend(creation::warnings(console, &change).await?.into_iter().map(Warning::harm));
     confirmation.check(&plan.warnings)?;
     let mut outcome = plan.apply(session, true).await?;
     let harms = std::mem::take(&mut outcome.harms);
@@ -74,7 +74,7 @@ impl From<ChangeError> for ConsoleError {
             ChangeError::Admin(error) => Self::Admin(error),
             ChangeError::Incomplete { applied, missed } => Self::Incomplete {
                 applied,
-                reason: missed.first().map(|missed| explained(&missed.error)).unwrap_or_default(),
+                reason: missed.first().map(|missed| described(&missed.error)).unwrap_or_default(),
                 failed: missed.into_iter().map(|missed| missed.broker).collect(),
             },
             error => Self::Change(error),

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use admin::AdminError;
 use admin::console_users::Role;
 use admin::overlap::ask_all;
-use daemon::Properties;
+use config::Config;
+use daemon::{Properties, Section};
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
@@ -15,6 +16,36 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::defaults::defaults;
 use crate::watch::Findings;
+
+/// In the response to GET_BROKER_CONFIG: the values that wait for a restart, as a JSON object.
+const PENDING_SETTINGS: &str = "pendingSettings";
+/// The beginnings of the keys that name a process or its Raft group, or give its addresses, ports and directories.
+const IDENTITY_KEYS: [&str; 16] = [
+    "bindAddress",
+    "brokerIP",
+    "brokerId",
+    "brokerName",
+    "dLegerGroup",
+    "dLegerPeers",
+    "dLegerSelfId",
+    "externalAddress",
+    "grpcServerPort",
+    "haListenPort",
+    "haMasterAddress",
+    "listenPort",
+    "metricsPromExporter",
+    "raftGroupAddress",
+    "raftGroupExternalAddress",
+    "storePath",
+];
+
+/// The settings of one broker process.
+#[derive(Debug, Default)]
+pub(crate) struct BrokerSettings {
+    pub values: Properties,
+    /// The values that take effect at its next start, by key.
+    pending: BTreeMap<String, String>,
+}
 
 #[derive(Debug, Serialize)]
 pub(super) struct Configuration {
@@ -41,16 +72,22 @@ struct Replica {
 #[derive(Debug, PartialEq, Serialize)]
 struct Key {
     name: String,
+    /// Its meaning; empty for a key that this release does not have.
+    description: &'static str,
     /// `None` if it is unknown: other versions have other keys, and some defaults depend on the broker's host.
     default: Option<String>,
     /// The value in each process; `None` where a process does not have the key.
     values: Vec<Option<String>>,
+    /// The value that waits for a restart in each process.
+    pending: Vec<Option<String>>,
     /// The default in each process: some follow from other settings.
     defaults: Vec<Option<String>>,
     /// Whether one of them has another value than its default.
     is_changed: bool,
     /// Whether they differ among each other.
     is_mixed: bool,
+    /// Whether processes are expected to differ in it.
+    is_identity: bool,
 }
 
 pub(super) async fn show(console: &Console, role: Role) -> Result<Configuration, ConsoleError> {
@@ -76,39 +113,60 @@ pub(super) async fn show(console: &Console, role: Role) -> Result<Configuration,
         .map(|replica| (replica.address.clone(), format!("{} {}", replica.broker, replica.name)));
     let answers = ask_all(asked, |(address, name)| async move {
         let mut late = Late::default();
-        let configuration = configuration_at(console, &address);
+        let configuration = settings_at(console, &address);
         let answer =
             console.answers.configurations.ask(&name, &address, Some(configuration), &mut late).await;
         (answer.unwrap_or_default(), late)
     });
-    let (answers, all_late): (Vec<Arc<Properties>>, Vec<Late>) = answers.await.into_iter().unzip();
+    let (answers, all_late): (Vec<Arc<BrokerSettings>>, Vec<Late>) = answers.await.into_iter().unzip();
     all_late.iter().for_each(|one| late.extend(one));
     let all = replicas.iter().zip(&answers);
-    let defaults: Vec<Properties> = all.map(|(replica, values)| defaults(&replica.address, values)).collect();
+    let defaults: Vec<Properties> =
+        all.map(|(replica, own)| defaults(&replica.address, &own.values)).collect();
     let findings =
         console.watched.checkup.read().as_ref().map(|checkup| checkup.of_settings(role)).unwrap_or_default();
     Ok(Configuration { replicas, keys: keys(&answers, &defaults), late, findings })
 }
 
 pub(super) async fn configuration_at(console: &Console, address: &str) -> Result<Properties, AdminError> {
-    let answer = console.session.ask(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
-    // A configuration that cannot be parsed is shown as a broker without values.
-    Ok(Properties::parse_bytes(&answer.body).unwrap_or_default())
+    Ok(settings_at(console, address).await?.values)
 }
 
-fn keys(all: &[Arc<Properties>], defaults: &[Properties]) -> Vec<Key> {
+async fn settings_at(console: &Console, address: &str) -> Result<BrokerSettings, AdminError> {
+    let response =
+        console.session.ask(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
+    let pending = response.ext_fields.get(PENDING_SETTINGS).and_then(|all| serde_json::from_str(all).ok());
+    Ok(BrokerSettings {
+        // A configuration that cannot be parsed is shown as a broker without values.
+        values: Properties::parse_bytes(&response.body).unwrap_or_default(),
+        pending: pending.unwrap_or_default(),
+    })
+}
+
+/// The meaning of each key, from the declarations that the broker itself uses.
+fn descriptions() -> BTreeMap<&'static str, &'static str> {
+    let Config { broker, store, raft, tls, auth, tiered, .. } = &Config::default();
+    let sections: [&dyn Section; 6] = [broker, store, raft, tls, auth, tiered];
+    sections.iter().flat_map(|section| section.keys()).map(|key| (key.name, key.doc)).collect()
+}
+
+fn keys(all: &[Arc<BrokerSettings>], defaults: &[Properties]) -> Vec<Key> {
     let mut table: BTreeMap<&str, Vec<Option<String>>> = BTreeMap::new();
     for (place, one) in all.iter().enumerate() {
-        for (name, value) in one.iter() {
+        for (name, value) in one.values.iter() {
             table.entry(name).or_insert_with(|| vec![None; all.len()])[place] = Some(value.to_owned());
         }
     }
+    let descriptions = descriptions();
     let key = |(name, values): (&str, Vec<Option<String>>)| {
         let defaults: Vec<_> =
             defaults.iter().map(|defaults| defaults.get(name).map(str::to_owned)).collect();
         let present = || values.iter().flatten();
         Key {
             name: name.to_owned(),
+            description: descriptions.get(name).copied().unwrap_or_default(),
+            pending: all.iter().map(|one| one.pending.get(name).cloned()).collect(),
+            is_identity: IDENTITY_KEYS.iter().any(|start| name.starts_with(start)),
             is_changed: values
                 .iter()
                 .zip(&defaults)
@@ -128,7 +186,9 @@ mod tests {
 
     #[test]
     fn what_was_changed_and_what_differs_are_two_things() {
-        let parse = |text: &str| Arc::new(Properties::parse(text).unwrap());
+        let parse = |text: &str| {
+            Arc::new(BrokerSettings { values: Properties::parse(text).unwrap(), ..BrokerSettings::default() })
+        };
         let all = [parse("a=1\nb=2\nc=3\n"), parse("a=1\nb=4\n")];
         let keys = keys(&all, &[(); 2].map(|()| Properties::parse("a=0\nb=2\n").unwrap()));
         let marks: Vec<_> =

@@ -1,31 +1,77 @@
-//! Warns before the creation of a topic or consumer group that some broker names have already.
-//!
-//! Such a creation may complete an earlier one that has missed a broker name. It may also spread another team's topic.
+//! Checks the creation of a topic or consumer group, and warns if it may not give what its author expects.
 
 use admin::change::{Change, Kind, Mode};
+use admin::overlap::ask_all;
+use protocol::topic;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
+use crate::pages::configuration::configuration_at;
+use crate::pages::down_brokers;
 
-/// The warning for a change, if it is such a creation. A broker name that is down counts with its last list.
-pub(super) async fn warning(console: &Console, change: &Change) -> Result<Option<String>, ConsoleError> {
+/// A broker serves lite topics only if both are true.
+const LITE_KEYS: [&str; 2] = ["enableLmq", "enableMultiDispatch"];
+
+/// Fails if a change would create a topic or consumer group with an invalid name.
+pub(super) fn check_name(change: &Change) -> Result<(), ConsoleError> {
+    match change {
+        Change::Topic(new) if new.mode == Mode::Create => Ok(topic::validate(&new.name)?),
+        Change::Group(new) if new.mode == Mode::Create => Ok(topic::validate_group(&new.name)?),
+        _ => Ok(()),
+    }
+}
+
+/// The warnings for a change, if it is a creation. A broker name that is down counts with its last list.
+pub(super) async fn warnings(console: &Console, change: &Change) -> Result<Vec<String>, ConsoleError> {
     let (directory, session) = (&console.directory, &console.session);
-    let (what, holders) = match change {
-        Change::Topic(wanted) if wanted.mode == Mode::Create => {
-            let known = directory.topics_with(session, &wanted.name).await?.find(&wanted.name);
-            (Kind::Topic.what(&wanted.name), known.map(|known| Vec::from_iter(known.at.into_keys())))
+    let mut warnings = Vec::new();
+    match change {
+        Change::Topic(new) if new.mode == Mode::Create => {
+            let known = directory.topics_with(session, &new.name).await?.find(&new.name);
+            warnings.extend(known.map(|known| spread(&Kind::Topic.what(&new.name), known.at.into_keys())));
+            if new.fields.attributes.get(topic::MESSAGE_TYPE).and_then(Option::as_deref) == Some("LITE") {
+                warnings.extend(without_lite_topics(console).await?);
+            }
         }
-        Change::Group(wanted) if wanted.mode == Mode::Create => {
-            let known = directory.groups_with(session, &wanted.name).await?.find(&wanted.name);
-            (Kind::Group.what(&wanted.name), known.map(|known| Vec::from_iter(known.at.into_keys())))
+        Change::Group(new) if new.mode == Mode::Create => {
+            let (what, list) =
+                (Kind::Group.what(&new.name), directory.groups_with(session, &new.name).await?);
+            warnings.extend(list.find(&new.name).map(|known| spread(&what, known.at.into_keys())));
+            // The name servers know the topics of a broker name that is down, but no server knows its groups.
+            let mut unknown = [down_brokers(console).await, list.late.unresponsive()].concat();
+            unknown.retain(|broker| !list.late.has_old_data(broker));
+            unknown.sort();
+            unknown.dedup();
+            if !unknown.is_empty() {
+                warnings.push(format!(
+                    "{what} may exist already on {}, with other settings. That cannot be checked until the broker responds",
+                    unknown.join(", ")
+                ));
+            }
         }
-        _ => return Ok(None),
-    };
-    let text = |holders: Vec<String>| {
+        _ => {}
+    }
+    Ok(warnings)
+}
+
+/// A creation may complete an earlier one that has missed a broker name. It may also spread another team's topic.
+fn spread(what: &str, brokers: impl Iterator<Item = String>) -> String {
+    let brokers = Vec::from_iter(brokers).join(", ");
+    format!("{what} exists already on {brokers}, and would be added to the other broker names")
+}
+
+/// The warning for the parent of lite topics, if a broker name would refuse their messages.
+async fn without_lite_topics(console: &Console) -> Result<Option<String>, ConsoleError> {
+    let masters = console.directory.masters(&console.session).await?;
+    let refusing = ask_all(masters.iter(), |(broker, address)| async move {
+        let settings = configuration_at(console, address).await.ok()?;
+        LITE_KEYS.iter().any(|key| settings.get(key) == Some("false")).then(|| broker.clone())
+    });
+    let brokers = Vec::from_iter(refusing.await.into_iter().flatten()).join(", ");
+    let keys = LITE_KEYS.join(" and ");
+    Ok((!brokers.is_empty()).then(|| {
         format!(
-            "{what} exists already on {}, and would be added to the other broker names",
-            holders.join(", ")
+            "lite topics are turned off on {brokers}, so sends to them would fail. Set {keys} to true there"
         )
-    };
-    Ok(holders.map(text))
+    }))
 }

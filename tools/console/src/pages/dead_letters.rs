@@ -1,25 +1,21 @@
-//! Dead letters: the groups that have some, and resending or dismissing the open ones.
+//! The groups that have dead letters, and the numbers of the open ones. `dead_letter_changes` resends and dismisses them.
 
 use std::sync::Arc;
 
-use admin::AdminError;
-use admin::dead_letters::{self, DeadLetters, Outcome, Resend};
-use admin::messages::Found;
+use admin::dead_letters::{self, DeadLetters};
 use admin::overlap::ask_all;
 use protocol::body::TopicStatsTable;
 use protocol::topic;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
+use crate::pages::ranges::Cursor;
 use crate::pages::sorting::{Key, sort};
 use crate::pages::topics::{contains, statistics, stats_of};
-use crate::pages::{Rows, all_brokers, down_brokers, messages, part_of, ranges};
-
-/// Messages that one request sends again. To send all, a page repeats the request, and can show the progress.
-const SENT_MAX: i64 = 200;
+use crate::pages::{Rows, all_brokers, down_brokers, part_of};
 
 /// A group with dead letters.
 #[derive(Debug, Serialize)]
@@ -75,195 +71,46 @@ pub(super) async fn count_open(
                 Some(address) => dead_letters::position(&console.session, address, queue).await.unwrap_or(0),
                 None => 0,
             };
-            open += (kept.max_offset - position.max(kept.min_offset)).max(0);
+            open += console.resent.count_unsent(queue, position.max(kept.min_offset)..kept.max_offset);
         }
     }
     open
 }
 
-/// The dead letters that are sent to their group again.
-#[derive(Debug, Deserialize)]
-pub(super) struct Order {
-    group: String,
-    /// The offset message id of one message; `None` means all open ones, from `next` on.
-    place: Option<String>,
-    next: Option<Cursor>,
-    /// Whether that one message is sent even if it was resent before.
-    #[serde(default)]
-    again: bool,
-}
-
-/// The place in a group's dead letters at which the next request continues.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Cursor {
-    broker: String,
-    queue: i32,
-    offset: i64,
-    /// The end of the queue at the first request. Messages that fail again are stored after it.
-    end: Option<i64>,
-}
-
+/// What a dialog says before it resends or dismisses dead letters.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Done {
-    sent: usize,
-    /// The messages that were resent before, and not sent again.
-    already_sent: usize,
-    /// The messages that stay open, although this request has handled them.
-    open: usize,
-    /// The messages that would not have arrived.
-    refused: usize,
-    /// The reason for the last of these, or why those that were sent may not arrive.
-    warning: Option<String>,
-    /// Where the next request continues; `None` when all are sent.
-    next: Option<Cursor>,
-    /// The broker names that this request passed over because they have no master.
-    down: Vec<String>,
+pub(super) struct OpenCount {
+    /// The dead letters that are neither resent nor dismissed.
+    open: i64,
+    /// The offsets before which they were counted. The dialog's change ends there, so that it covers what was shown.
+    before: Cursor,
+    /// The broker names that are not counted.
+    late: Late,
 }
 
-impl Done {
-    fn add(&mut self, letters: &DeadLetters, letter: &Found, outcome: Outcome) {
-        self.open += usize::from(letters.open.contains(&letter.message.queue_offset.cast_signed()));
-        match &outcome {
-            Outcome::Resent | Outcome::Uncertain(_) => self.sent += 1,
-            Outcome::AlreadyResent => self.already_sent += 1,
-            Outcome::Refused(_) => self.refused += 1,
-        }
-        if let Outcome::Uncertain(reason) | Outcome::Refused(reason) = outcome {
-            self.warning = Some(reason);
-        }
-    }
-}
-
-pub(super) async fn send_again(console: &Console, order: Order) -> Result<Done, ConsoleError> {
-    let mut done = Done::default();
-    if let Some(place) = &order.place {
-        let _place = console.readers.place().await;
-        let (mut letters, letter) = find(console, &order.group, place).await?;
-        if !order.again
-            && (is_resent(console, &letter) || letters.was_resent(&console.session, &letter).await?)
-        {
-            return Ok(Done { already_sent: 1, ..done });
-        }
-        match resend(console, &mut letters, &letter, Resend::Again).await? {
-            Outcome::Refused(reason) => {
-                return Err(AdminError::Redelivery { group: order.group, reason }.into());
-            }
-            outcome => done.add(&letters, &letter, outcome),
-        }
-        return Ok(done);
-    }
-    let masters = console.directory.latest_masters(&console.session).await?;
-    let mut brokers = all_brokers(console, &masters);
-    brokers.retain(|broker, _| order.next.as_ref().is_none_or(|next| next.broker <= *broker));
-    for (broker, master) in brokers {
-        let Some(address) = master else {
-            done.down.push(broker);
-            continue;
-        };
-        for mut letters in DeadLetters::at(&console.session, &address, &order.group).await? {
-            let queue = letters.queue.queue_id;
-            let mut from = letters.open.start;
-            match order.next.as_ref().filter(|next| next.broker == broker) {
-                Some(next) if next.queue > queue => continue,
-                Some(next) if next.queue == queue => {
-                    from = from.max(next.offset);
-                    letters.open.end = letters.open.end.min(next.end.unwrap_or(i64::MAX));
+/// Counts the open dead letters of a `group`: all, or those `before` an offset in some of its queues.
+pub(super) async fn count(console: &Console, values: &QueryString) -> Result<OpenCount, ConsoleError> {
+    let (group, before) = (values.need("group")?, Cursor::of(values, "before")?);
+    let is_bounded = values.text("before").is_some();
+    let mut brokers = all_brokers(console, &*console.directory.latest_masters(&console.session).await?);
+    brokers.retain(|broker, _| !is_bounded || before.brokers().any(|named| named == broker));
+    let responses = ask_all(brokers, |(broker, master)| async move {
+        let Some(address) = master else { return (broker, None) };
+        (broker, Some(DeadLetters::at(&console.session, &address, group).await))
+    });
+    let mut count = OpenCount::default();
+    for (broker, response) in responses.await {
+        match response {
+            Some(Ok(queues)) => {
+                for DeadLetters { queue, open, .. } in queues {
+                    let bound = if is_bounded { before.get(&queue) } else { Some(open.end) };
+                    let end = bound.unwrap_or(0).min(open.end);
+                    count.open += console.resent.count_unsent(&queue, open.start..end);
+                    count.before.set(&queue, end);
                 }
-                _ => {}
             }
-            if from < letters.open.end {
-                let offset = send_some(console, &mut letters, from, &mut done).await?;
-                done.next = Some(Cursor { broker, queue, offset, end: Some(letters.open.end) });
-                return Ok(done);
-            }
-        }
-    }
-    Ok(done)
-}
-
-/// Resends the dead letters of one request, and returns the offset at which the next request continues.
-async fn send_some(
-    console: &Console,
-    letters: &mut DeadLetters,
-    from: i64,
-    done: &mut Done,
-) -> Result<i64, AdminError> {
-    let mut offset = from;
-    while offset < letters.open.end.min(from + SENT_MAX) {
-        match send_next(console, letters, offset, done).await {
-            Ok(next) => offset = next,
-            Err(error) if offset == from => return Err(error),
-            // This request reports what it has sent. The next one begins here, and returns the error.
-            Err(_) => break,
-        }
-    }
-    Ok(offset)
-}
-
-/// Resends the first dead letter from an offset on, and returns the offset after it.
-async fn send_next(
-    console: &Console,
-    letters: &mut DeadLetters,
-    mut offset: i64,
-    done: &mut Done,
-) -> Result<i64, AdminError> {
-    let _place = console.readers.place().await;
-    let Some(letter) = letters.next(&console.session, &mut offset).await? else {
-        return Ok(letters.open.end);
-    };
-    let how = if is_resent(console, &letter) { Resend::Skip } else { Resend::Once };
-    let outcome = resend(console, letters, &letter, how).await?;
-    done.add(letters, &letter, outcome);
-    Ok(offset)
-}
-
-async fn resend(
-    console: &Console,
-    letters: &mut DeadLetters,
-    letter: &Found,
-    how: Resend,
-) -> Result<Outcome, AdminError> {
-    let outcome = letters.resend(&console.session, letter, how).await?;
-    // A dead letter that is closed needs no record.
-    if outcome == Outcome::Resent && letters.open.contains(&letter.message.queue_offset.cast_signed()) {
-        console.resent.add(&letter.broker, &letter.message);
-    }
-    Ok(outcome)
-}
-
-fn is_resent(console: &Console, Found { broker, message, .. }: &Found) -> bool {
-    console.resent.has(broker, message.store_timestamp, message.physical_offset)
-}
-
-/// The dead letter with an offset message id, and its queue.
-async fn find(console: &Console, group: &str, place: &str) -> Result<(DeadLetters, Found), ConsoleError> {
-    let letter = messages::need(console, &topic::dlq_topic(group), place, None).await?;
-    let address = console.session.address_of(&letter.broker).await?;
-    let mut queues = DeadLetters::at(&console.session, &address, group).await?.into_iter();
-    let message = &letter.message;
-    let letters =
-        queues.find(|one| one.queue.topic == message.topic && one.queue.queue_id == message.queue_id);
-    let unknown = || ConsoleError::Unknown { what: "dead letter", name: place.to_owned() };
-    Ok((letters.ok_or_else(unknown)?, letter))
-}
-
-/// The dead letters that are closed without a delivery.
-#[derive(Debug, Deserialize)]
-pub(super) struct Dismissal {
-    group: String,
-    /// The offset in each queue before which they are. A dead letter that arrives after the page was loaded stays open.
-    before: ranges::Cursor,
-}
-
-/// Dismisses dead letters, and returns their number.
-pub(super) async fn dismiss(console: &Console, order: Dismissal) -> Result<i64, ConsoleError> {
-    let mut count = 0;
-    for broker in order.before.brokers() {
-        let address = console.session.address_of(broker).await?;
-        for mut letters in DeadLetters::at(&console.session, &address, &order.group).await? {
-            if let Some(end) = order.before.get(&letters.queue) {
-                count += letters.dismiss_before(&console.session, end).await?;
-            }
+            Some(Err(error)) if !error.is_silence() => return Err(error.into()),
+            _ => count.late.note(&broker, 0),
         }
     }
     Ok(count)

@@ -9,6 +9,7 @@ use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
+use crate::pages::topics::contains;
 
 /// Messages on one page.
 const PAGE: usize = 50;
@@ -56,14 +57,14 @@ pub(super) struct Delayed {
     late: Late,
 }
 
-/// One page from the row `from` on, of one `topic` or of all.
+/// One page from the row `from` on, of the topics whose names contain `topic`.
 pub(super) async fn list(console: &Console, values: &QueryString) -> Result<Delayed, ConsoleError> {
     let from = values.number("from")?.unwrap_or(0_usize).min(LISTED_MAX - PAGE);
     let count = from + PAGE + 1;
     let mut request =
         RemotingCommand::request(RequestCode::ListDelayedMessages).with_ext("count", &count.to_string());
     if let Some(topic) = values.text("topic") {
-        request = request.with_ext("topic", topic);
+        request = request.with_ext("topicPart", topic);
     }
     let masters = console.directory.masters(&console.session).await?;
     let responses = ask_all(masters.iter(), |(broker, address)| {
@@ -74,7 +75,11 @@ pub(super) async fn list(console: &Console, values: &QueryString) -> Result<Dela
     for (broker, response) in responses.await {
         match response {
             Ok(response) => {
-                let here: OfBroker = super::read(&response.body)?;
+                let mut here: OfBroker = super::read(&response.body)?;
+                // A broker of 0.11.0 ignores `topicPart`, and lists its first messages of all topics.
+                let listed = here.messages.len();
+                here.messages.retain(|row| contains(&row.topic, values.text("topic")));
+                here.is_partial |= listed >= count && here.messages.len() < listed;
                 let is_whole = values.text("topic").is_none()
                     && !here.is_partial
                     && here.messages.len() < count.min(LISTED_MAX);

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use admin::change::{self, Change, GroupFields, Mode};
 use admin::groups;
-use protocol::body::SubscriptionGroupConfig;
+use admin::overlap::ask_all;
+use protocol::body::{ALL_LITE_TOPICS, SubscriptionGroupConfig};
 use protocol::topic;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,8 @@ use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::dead_letters::count_open;
+use crate::pages::directory::Masters;
+use crate::pages::lite::search_at;
 use crate::pages::members::{self, Members};
 use crate::pages::topic::Named;
 use crate::pages::topics::stats_of;
@@ -34,6 +37,8 @@ pub(super) struct Group {
     queues: Vec<Queue>,
     #[serde(flatten)]
     members: Members,
+    /// Of a lite group: the messages in lite topics that no group reads yet.
+    unclaimed: u64,
     /// Dead letters.
     dead: i64,
     /// Those of them that are neither resent nor dismissed.
@@ -109,6 +114,7 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Group, Console
     let series = series.unwrap_or_default();
     let (dead, dead_open) = dead_letters(console, name).await;
     queues.retain(|queue| !topic::is_dlq(&queue.topic));
+    let unclaimed = unclaimed(console, &masters, &queues, &late).await;
     let config = known.config();
     Ok(Group {
         name: name.to_owned(),
@@ -123,10 +129,21 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Group, Console
         day: series.day(),
         queues,
         members,
+        unclaimed,
         dead,
         dead_open,
         late,
     })
+}
+
+/// The messages of a lite group's parent that no group reads yet, at the brokers that respond.
+async fn unclaimed(console: &Console, masters: &Masters, queues: &[Queue], late: &Late) -> u64 {
+    let parents = queues.iter().filter(|queue| queue.id == ALL_LITE_TOPICS && !late.has(&queue.broker));
+    let counts = ask_all(Vec::from_iter(parents), |queue| async move {
+        let search = search_at(console, masters.get(&queue.broker)?, &queue.topic, "").await.ok()?;
+        Some(search.unclaimed)
+    });
+    counts.await.into_iter().flatten().sum()
 }
 
 /// The number of messages in a group's dead-letter topic, and of the open ones.

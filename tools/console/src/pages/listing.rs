@@ -91,7 +91,7 @@ pub(super) enum Order {
 #[derive(Default)]
 struct Silences {
     late: Late,
-    last: Option<AdminError>,
+    last: Option<ConsoleError>,
 }
 
 impl Silences {
@@ -100,7 +100,7 @@ impl Silences {
         match outcome {
             Err(error) if is_silence(&error) => {
                 self.late.note(broker, 0);
-                self.last = Some(error);
+                self.last = Some(ConsoleError::at(broker, error));
                 Ok(None)
             }
             outcome => outcome.map(Some),
@@ -110,7 +110,7 @@ impl Silences {
     /// The list, or the error of a silent broker if no message was read.
     fn finish(self, listing: Listing) -> Result<Listing, ConsoleError> {
         match self.last {
-            Some(error) if listing.scanned == 0 => Err(error.into()),
+            Some(error) if listing.scanned == 0 => Err(error),
             _ => Ok(Listing { late: self.late, ..listing }),
         }
     }

@@ -1,4 +1,5 @@
-//! The lite topics of a parent: those in which its groups lag most, or one of them with its subscribers and the holders of its deliveries.
+//! The lite topics of a parent: a search by name, those in which its groups lag most, or one of them with its subscribers and the
+//! holders of its deliveries.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use admin::overlap::ask_all;
 use admin::{AdminError, lite};
 use protocol::body::{GetLiteGroupInfoResponseBody, GetLiteTopicInfoResponseBody, TopicConfig};
-use protocol::{light, topic};
-use serde::Serialize;
+use protocol::{RemotingCommand, RequestCode, light, topic};
+use serde::{Deserialize, Serialize};
 
 use crate::answers::{Late, PATIENCE, is_silence};
 use crate::console::Console;
@@ -16,6 +17,8 @@ use crate::http::QueryString;
 
 /// The lite topics that are listed for each group.
 const RANKS: u8 = 10;
+/// In GET_PARENT_TOPIC_INFO: the request has a part of a name here, and the response a [`Search`] as JSON.
+const LITE_SEARCH: &str = "liteSearch";
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Lite {
@@ -34,8 +37,30 @@ pub(super) struct Lite {
     readers: Vec<Reader>,
     /// Without a name: the lag of each group.
     groups: BTreeMap<String, GroupLag>,
+    /// The lite topics whose names contain the one that was asked for.
+    search: Search,
     /// The brokers whose part is missing.
     late: Late,
+}
+
+/// The result of a search for lite topics.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Search {
+    found: Vec<Match>,
+    /// Whether more lite topics may match.
+    is_partial: bool,
+    /// The messages in the parent's lite topics that no group reads yet, whatever their names. They are no group's lag.
+    pub unclaimed: u64,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+struct Match {
+    name: String,
+    #[serde(default)]
+    broker: String,
+    max: i64,
+    /// When the last message was stored.
+    last: i64,
 }
 
 #[derive(Debug, Serialize)]
@@ -89,6 +114,7 @@ struct Part {
     expiration_minutes: i64,
     asked: Option<GetLiteTopicInfoResponseBody>,
     groups: Vec<GetLiteGroupInfoResponseBody>,
+    search: Search,
 }
 
 /// The parent `topic`, or else the first one, and in it the lite topic `name`, if the page names one.
@@ -131,7 +157,21 @@ pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Lite
         group.longest.sort_by_key(|behind| Reverse(behind.lag));
         group.longest.truncate(RANKS.into());
     }
+    page.search.found.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(page)
+}
+
+/// Searches the lite topics of a parent at one broker. The result is partial if the broker has no search.
+pub(super) async fn search_at(
+    console: &Console,
+    address: &str,
+    parent: &str,
+    text: &str,
+) -> Result<Search, AdminError> {
+    let request = RemotingCommand::request(RequestCode::GetParentTopicInfo).with_ext("topic", parent);
+    let response = console.session.ask(address, request.with_ext(LITE_SEARCH, text)).await?;
+    let search = response.ext_fields.get(LITE_SEARCH).and_then(|json| serde_json::from_str(json).ok());
+    Ok(search.unwrap_or_else(|| Search { is_partial: true, ..Search::default() }))
 }
 
 async fn part(
@@ -158,6 +198,7 @@ async fn part(
         expiration_minutes: info.ttl,
         asked: asked.filter(|_| is_here),
         groups: groups.await.into_iter().collect::<Result<_, _>>()?,
+        search: search_at(console, address, parent, name.unwrap_or_default()).await?,
     })
 }
 
@@ -165,6 +206,11 @@ impl Lite {
     fn add(&mut self, broker: &str, part: Part) {
         self.lite_topics += part.lite_topics;
         self.expiration_minutes = part.expiration_minutes;
+        self.search.unclaimed += part.search.unclaimed;
+        self.search.is_partial |= part.search.is_partial;
+        self.search
+            .found
+            .extend(part.search.found.into_iter().map(|one| Match { broker: broker.to_owned(), ..one }));
         let Some(asked) = part.asked else {
             part.groups.into_iter().for_each(|info| self.add_lag(broker, info));
             return;

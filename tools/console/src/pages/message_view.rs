@@ -14,7 +14,7 @@ use crate::pages::Resent;
 const PREVIEW_CHARS: usize = 160;
 /// Bytes of a body on a message's own page.
 const BODY_BYTES_MAX: usize = 256 * 1024;
-/// Bytes of a body that is no text: each takes three characters.
+/// Bytes of a body in hexadecimal: each takes three characters.
 const HEX_BYTES_MAX: usize = 4096;
 
 /// A line of a list.
@@ -90,6 +90,8 @@ pub(super) struct Whole {
     is_text: bool,
     /// Whether `body` is all of it.
     is_whole: bool,
+    /// The first bytes of a text, in hexadecimal.
+    hex: Option<String>,
 }
 
 impl Whole {
@@ -109,6 +111,7 @@ impl Whole {
             body,
             is_text,
             is_whole,
+            hex: is_text.then(|| hex(&message.body)),
         }
     }
 }
@@ -158,10 +161,14 @@ fn body(body: &[u8]) -> (String, bool, bool) {
         let end = text.floor_char_boundary(BODY_BYTES_MAX.min(text.len()));
         return (text[..end].to_owned(), true, end == text.len());
     }
+    (hex(body), false, body.len() <= HEX_BYTES_MAX)
+}
+
+fn hex(body: &[u8]) -> String {
     let shown = &body[..body.len().min(HEX_BYTES_MAX)];
     let lines =
         shown.chunks(16).map(|line| line.iter().map(|byte| format!("{byte:02x} ")).collect::<String>());
-    (lines.collect::<Vec<_>>().join("\n"), false, shown.len() == body.len())
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]

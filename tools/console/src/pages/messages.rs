@@ -112,9 +112,9 @@ pub(super) async fn content(console: &Console, values: &QueryString) -> Result<W
 /// The message of a topic with this id, and what each group did with it. `key` is its unique key, for when the message is no longer at the
 /// place that the id names.
 pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Followed, ConsoleError> {
-    let place = console.readers.place().await;
-    let mut found = need(console, values.need("topic")?, values.need("id")?, values.text("key")).await?;
-    let message = Whole::new(&found.broker, &found.message);
+    let (place, topic) = (console.readers.place().await, values.need("topic")?);
+    let mut found = need(console, topic, values.need("id")?, values.text("key")).await?;
+    let mut message = Whole::new(&found.broker, &found.message);
     // The rest needs no body. Without it this answer frees its permit before it asks the brokers about the groups.
     found.message.body = Bytes::new();
     drop(place);
@@ -122,6 +122,15 @@ pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Foll
         Ok(story) => (Some(story), None),
         Err(error) => (None, Some(ConsoleError::from(error).to_string())),
     };
+    // The id that a delayed message gets from its send names the copy that waits in a system topic.
+    let is_waiting_copy = story::is_hidden(&found.message) && found.message.topic != topic;
+    let in_topic = story.iter().flat_map(|story| &story.records).find(|record| record.topic == topic);
+    if is_waiting_copy && let Some(record) = in_topic {
+        let _permit = console.readers.place().await;
+        if let Ok(Some(delivered)) = by_id(console, Some(topic), &record.offset_id, None).await {
+            message = Whole::new(&delivered.broker, &delivered.message);
+        }
+    }
     let mut late = Late::default();
     let first = story.as_ref().and_then(|story| story.records.first());
     let traces = traces(console, &found.message.message_id(), first, &mut late).await;

@@ -5,6 +5,7 @@ mod changes;
 mod clients;
 mod configuration;
 mod creation;
+mod dead_letter_changes;
 mod dead_letters;
 mod defaults;
 mod delayed;
@@ -43,6 +44,7 @@ use protocol::ResponseCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use configuration::BrokerSettings;
 pub(crate) use directory::Directory;
 pub(crate) use listing::Readers;
 pub(crate) use resent::Resent;
@@ -88,11 +90,31 @@ pub(crate) async fn show(
     if POLLED.contains(&what) {
         console.watched.catch_up().await;
     }
-    match (page(console, role, what, values).await, values.text("topic")) {
+    let error = match (page(console, role, what, values).await, values.text("topic")) {
+        (Ok(page), _) => return Ok(page),
         (Err(ConsoleError::Admin(error)), Some(topic)) if error.is(ResponseCode::TopicNotExist) => {
-            Err(ConsoleError::Unknown { what: "topic", name: topic.to_owned() })
+            ConsoleError::Unknown { what: "topic", name: topic.to_owned() }
         }
-        (page, _) => page,
+        (Err(error), _) => error,
+    };
+    Err(unless_unlisted(console, error).await)
+}
+
+/// Replaces the error that a topic or consumer group does not exist, if a broker name that may have it has not sent its list.
+async fn unless_unlisted(console: &Console, error: ConsoleError) -> ConsoleError {
+    let ConsoleError::Unknown { what: what @ ("topic" | "LITE topic" | "group"), name } = error else {
+        return error;
+    };
+    let (directory, session) = (&console.directory, &console.session);
+    let late = match what {
+        "group" => directory.groups(session).await.map(|list| list.late.clone()),
+        _ => directory.topics(session).await.map(|list| list.late.clone()),
+    };
+    let mut late = late.unwrap_or_default();
+    late.extend(&Late::missing(&down_brokers(console).await));
+    match late.unresponsive() {
+        down if down.is_empty() => ConsoleError::Unknown { what, name },
+        down => ConsoleError::Unlocated { what, name, down },
     }
 }
 
@@ -104,7 +126,7 @@ async fn page(
 ) -> Result<Vec<u8>, ConsoleError> {
     match what {
         "overview" => of_all_brokers(console, overview::show(console, role).await?).await,
-        "broker" => json(&broker::show(console, role, values).await?),
+        "broker" => of_all_brokers(console, broker::show(console, role, values).await?).await,
         "topics" => of_all_brokers(console, topics::show(console, values).await?).await,
         "topic" => {
             let name = values.need("name")?;
@@ -137,6 +159,7 @@ async fn page(
         "delayed" => of_all_brokers(console, delayed::list(console, values).await?).await,
         "lite" => of_all_brokers(console, lite::show(console, values).await?).await,
         "dead-letters" => json(&dead_letters::groups(console, values).await?),
+        "open-dead-letters" => json(&dead_letters::count(console, values).await?),
         "consumers" => of_all_brokers(console, clients::consumers(console, values).await?).await,
         "producers" => json(&clients::producers(console, values).await?),
         "users" => json(&users::list(console, values).await?),
@@ -163,8 +186,8 @@ async fn carry_out(console: &Arc<Console>, order: &str, body: &[u8]) -> Result<V
         "reset" => json(&reset::reset(console, read(body)?).await?),
         "send" => json(&sending::send(console, read(body)?).await?),
         "redeliver" => json(&sending::redeliver(console, read(body)?).await?),
-        "dead-letters/send-again" => json(&dead_letters::send_again(console, read(body)?).await?),
-        "dead-letters/dismiss" => json(&dead_letters::dismiss(console, read(body)?).await?),
+        "dead-letters/send-again" => json(&dead_letter_changes::send_again(console, read(body)?).await?),
+        "dead-letters/dismiss" => json(&dead_letter_changes::dismiss(console, read(body)?).await?),
         "leader" => json(&leader::transfer(console, read(body)?).await?),
         _ => {
             let change = resource_change(console, order, body).await?;

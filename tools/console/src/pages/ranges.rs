@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use protocol::body::{MessageQueue, TopicRouteData};
 use protocol::message::MessageExt;
 use protocol::{ResponseCode, perm, topic};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::answers::{Late, is_silence};
 use crate::console::Console;
@@ -23,7 +23,7 @@ use crate::pages::down_brokers;
 const UNKNOWN: i64 = -1;
 
 /// An offset for each queue: by broker name, in the order of the queue ids.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Cursor(BTreeMap<String, Vec<i64>>);
 
 impl Cursor {

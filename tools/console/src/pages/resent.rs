@@ -1,31 +1,45 @@
-//! The dead letters that this console has resent.
+//! The dead letters that this console has resent, and that stayed open because an older one was.
 //!
 //! Only the leader that has redelivered a message to a POP group remembers that. This record outlasts a failover.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
+use admin::messages::Found;
 use parking_lot::Mutex;
-use protocol::message::MessageExt;
+use protocol::body::MessageQueue;
 
-/// The most dead letters that are remembered. The oldest are forgotten first.
+/// The most dead letters that are remembered. The oldest are evicted first.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// Each by its store time, its broker name, and its position in that broker's log.
+/// The queue and the queue offset of each.
 #[derive(Debug, Default)]
-pub(crate) struct Resent(Mutex<BTreeSet<(i64, String, u64)>>);
+pub(crate) struct Resent(Mutex<BTreeMap<LetterId, (MessageQueue, i64)>>);
+
+/// A dead letter's store time, its broker name, and its position in that broker's log.
+type LetterId = (i64, String, u64);
 
 impl Resent {
     /// Records that a broker has confirmed the redelivery of a dead letter.
-    pub(super) fn add(&self, broker: &str, letter: &MessageExt) {
+    pub(super) fn add(&self, Found { broker, message, .. }: &Found) {
         let mut all = self.0.lock();
         if all.len() >= REMEMBERED_MAX {
             all.pop_first();
         }
-        all.insert((letter.store_timestamp, broker.to_owned(), letter.physical_offset));
+        let queue = MessageQueue::new(&message.topic, broker, message.queue_id);
+        let id = (message.store_timestamp, broker.clone(), message.physical_offset);
+        all.insert(id, (queue, message.queue_offset.cast_signed()));
     }
 
     /// Whether that was recorded.
     pub(super) fn has(&self, broker: &str, stored: i64, physical_offset: u64) -> bool {
-        self.0.lock().contains(&(stored, broker.to_owned(), physical_offset))
+        self.0.lock().contains_key(&(stored, broker.to_owned(), physical_offset))
+    }
+
+    /// How many of a queue's open dead letters were not resent. The first one always counts, because it keeps the others open.
+    pub(super) fn count_unsent(&self, queue: &MessageQueue, open: Range<i64>) -> i64 {
+        let (all, later) = (self.0.lock(), open.start + 1..open.end);
+        let resent = all.values().filter(|(known, offset)| later.contains(offset) && known == queue);
+        (open.end - open.start - resent.count() as i64).max(i64::from(!open.is_empty()))
     }
 }

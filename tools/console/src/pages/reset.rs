@@ -17,7 +17,7 @@ use crate::error::ConsoleError;
 use crate::http::QueryString;
 use crate::pages::changes::is_about;
 use crate::pages::down_brokers;
-use crate::refusal::explained;
+use crate::refusal::described;
 
 /// What a reset does.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -26,6 +26,9 @@ pub(super) struct Effect {
     again: u64,
     /// Messages that it never gets.
     skipped: u64,
+    /// Messages that it gets in queues where it has no offset yet.
+    #[serde(default)]
+    first: u64,
     queues: Vec<Step>,
 }
 
@@ -37,6 +40,8 @@ struct Step {
     /// The group's position; -1 if it has none.
     now: i64,
     then: i64,
+    #[serde(default)]
+    first: u64,
 }
 
 /// What a reset would do.
@@ -44,7 +49,7 @@ struct Step {
 pub(super) struct Preview {
     #[serde(flatten)]
     effect: Effect,
-    /// The group's filter. The numbers include the messages that it leaves out.
+    /// The group's filter, if a broker knows it. The numbers include the messages that it leaves out.
     filter: Option<String>,
     /// The broker names that the reset would miss.
     late: Late,
@@ -57,11 +62,13 @@ impl Effect {
     fn add(&mut self, preview: &reset::Preview) {
         self.again += preview.repeated();
         self.skipped += preview.skipped();
+        self.first += preview.first_deliveries();
         self.queues.extend(preview.steps.iter().map(|step| Step {
             broker: step.queue.broker_name.clone(),
             id: step.queue.queue_id,
             now: step.current.unwrap_or(-1),
             then: step.new,
+            first: step.first_deliveries(),
         }));
     }
 
@@ -85,28 +92,43 @@ pub(super) async fn preview(console: &Console, values: &QueryString) -> Result<P
     let down = down_holders(console, topic).await;
     let parts =
         parts(console, &Reset { group, topic, timestamp, is_force: true, cluster: None }, &down).await?;
-    let filter = match parts.first() {
-        Some((_, address, _)) => filter_at(console, address, group, topic).await,
-        None => None,
-    };
+    let filters = ask_all(&parts, |(_, address, _)| filter_at(console, address, group, topic)).await;
+    let filter = filters.into_iter().flatten().next();
     Ok(Preview { effect: Effect::of(&parts), filter, late: Late::missing(&down) })
 }
 
-/// The group's filter for a topic, if the broker knows one that leaves messages out.
+/// The group's filter for a topic, as one broker knows it.
 async fn filter_at(console: &Console, address: &str, group: &str, topic: &str) -> Option<String> {
     let request = RemotingCommand::request(RequestCode::QuerySubscriptionByConsumer);
     let request = request.with_ext("group", group).with_ext("topic", topic);
     let body: QuerySubscriptionResponseBody = console.session.body_of(address, request).await.ok()?;
-    Some(body.subscription_data?.sub_string).filter(|filter| !["", "*"].contains(&filter.trim()))
+    match body.subscription_data {
+        Some(subscription) => Some(subscription.sub_string),
+        None => last_filter_at(console, address, group, topic).await,
+    }
+}
+
+/// The filter that a group had when its last member left. The state of any message has it; RocketMQ's brokers refuse the request.
+async fn last_filter_at(console: &Console, address: &str, group: &str, topic: &str) -> Option<String> {
+    let request = RemotingCommand::request(RequestCode::GetMessageStates)
+        .with_ext("consumerGroup", group)
+        .with_ext("topic", topic)
+        .with_ext("queueId", "0")
+        .with_ext("queueOffset", "0");
+    let response = console.session.ask(address, request).await.ok()?;
+    let state: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
+    state["subscription"]["expression"].as_str().map(str::to_owned)
 }
 
 /// Fails if a broker does not respond: without its offsets the preview would report that nothing is skipped.
-async fn parts(console: &Console, reset: &Reset<'_>, down: &[String]) -> Result<Vec<Part>, AdminError> {
+async fn parts(console: &Console, reset: &Reset<'_>, down: &[String]) -> Result<Vec<Part>, ConsoleError> {
     let mut brokers = console.session.brokers_of(reset.topic).await?;
     brokers.retain(|broker, _| !down.contains(broker));
     let parts = ask_all(brokers, |(broker, address)| async move {
-        let preview = reset.preview(&console.session, &address, None, None).await?;
-        Ok((broker, address, preview))
+        match reset.preview(&console.session, &address, None, None).await {
+            Ok(preview) => Ok((broker, address, preview)),
+            Err(error) => Err(ConsoleError::at(&broker, error)),
+        }
     });
     parts.await.into_iter().collect()
 }
@@ -156,7 +178,7 @@ pub(super) async fn reset(console: &Console, order: Order) -> Result<Option<Effe
                 return Err(error.into());
             }
             Err(error) => {
-                reason = explained(&error);
+                reason = described(&error);
                 missed.push(part.0.clone());
             }
         }
@@ -208,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_confirmation_covers_neither_a_new_effect_nor_a_much_larger_one() {
-        let effect = |(again, skipped)| Effect { again, skipped, queues: Vec::new() };
+        let effect = |(again, skipped)| Effect { again, skipped, ..Effect::default() };
         let covers = |shown, current| effect(shown).covers(&effect(current));
         assert!(covers((5, 0), (9, 0)) && covers((5_000, 3), (7_000, 0)));
         assert!(!covers((5, 0), (305, 0)) && !covers((5, 0), (5, 1)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use admin::overlap::ask_all;
 use admin::story::{self, Redelivery};
 use admin::{message_json, session};
-use client::{Message, MessageQueue};
+use client::{ClientError, Message, MessageQueue};
 use protocol::body::TopicRouteData;
 use protocol::message_group::queue_of_group;
 use protocol::{ResponseCode, perm, properties, topic};
@@ -18,6 +18,7 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::configuration::configuration_at;
 use crate::pages::{messages, ranges};
+use crate::refusal::cause;
 
 /// A message that a page sends. Empty texts and zeros mean none.
 #[derive(Debug, Deserialize)]
@@ -95,7 +96,7 @@ pub(super) async fn send(console: &Console, written: Written) -> Result<Sent, Co
         Some(group) => Some(queue_for(console, &message.topic, group).await?),
         None => None,
     };
-    let sent = console.send(message, queue.as_ref()).await?;
+    let sent = console.send(message, queue.as_ref()).await.map_err(in_plain_words)?;
     Ok(Sent {
         id: sent.message_id().to_owned(),
         place: sent.offset_message_ids.into_iter().next().unwrap_or_default(),
@@ -103,6 +104,18 @@ pub(super) async fn send(console: &Console, written: Written) -> Result<Sent, Co
         queue: sent.queue.queue_id,
         offset: sent.queue_offset,
     })
+}
+
+/// Reduces a broker's refusal of a message to its reason.
+fn in_plain_words(error: ConsoleError) -> ConsoleError {
+    match &error {
+        ConsoleError::Client(ClientError::Refused { remark: Some(remark), .. })
+            if cause(remark).is_none() =>
+        {
+            ConsoleError::Message { reason: remark.trim_start_matches("timer message illegal, ").to_owned() }
+        }
+        _ => error,
+    }
 }
 
 /// The topic's route as it is now. The producer would create a topic that does not exist.

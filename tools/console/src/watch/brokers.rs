@@ -1,7 +1,7 @@
 //! Polls the name servers and brokers, and keeps their events and their traffic over time.
 
 use crate::console::Console;
-use crate::watch::cluster::{BrokerView, Rates, ReplicaView, look};
+use crate::watch::cluster::{BrokerView, ClusterView, Rates, ReplicaView, look};
 use crate::watch::{PERIOD, Point};
 
 /// Polls until it is dropped.
@@ -21,10 +21,20 @@ pub(crate) async fn watch(console: &Console) {
         }
         let (at, attention) = (view.at, &console.watched.attention);
         let period = if view.is_waiting() { PERIOD } else { attention.period(PERIOD) };
+        if last.at > 0 && roles(&last) != roles(&view) {
+            console.watched.record_change(at);
+        }
         *console.watched.cluster.write() = view.into();
         console.watched.polled.notify_waiters();
         attention.pause(at, period).await;
     }
+}
+
+/// The address of each process that has responded, and whether it leads.
+fn roles(view: &ClusterView) -> Vec<(&str, bool)> {
+    let replicas = view.brokers.iter().flat_map(|broker| &broker.replicas);
+    let responding = replicas.filter(|replica| replica.is_alive && replica.missed == 0);
+    responding.map(|replica| (replica.address.as_str(), replica.is_leader)).collect()
 }
 
 /// A rate of all processes of a broker name. It is unknown without the leader's, or without any.

@@ -9,9 +9,11 @@ use admin::doctor::{Finding, Options, Scope, Severity, Snapshot, collect, examin
 use serde::Serialize;
 
 use crate::console::Console;
-use crate::watch::{ClusterView, now_ms};
+use crate::watch::{BrokerView, ClusterView, now_ms};
 
-/// The least time between two checkups.
+/// A change of the replicas shortens the pause after a checkup by up to this factor. A replica that flaps must not remove the pause.
+const CHANGE_SPEEDUP: u32 = 5;
+/// The least time between two checkups, unless the replicas change.
 const PERIOD_MIN: Duration = Duration::from_secs(5);
 /// The pause is four times as long as a checkup, up to this.
 const PERIOD_MAX: Duration = Duration::from_secs(30);
@@ -85,6 +87,17 @@ impl Checkup {
     /// Whether it has found no error and no warning.
     pub fn is_calm(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity == Severity::Note)
+    }
+
+    /// Whether it reports that a broker name has no leader or master, although one has responded to this poll.
+    pub fn misses_a_leader_of(&self, cluster: &ClusterView) -> bool {
+        let has_leader = |name: &String| {
+            let broker = cluster.brokers.iter().find(|broker| broker.name == *name);
+            broker.and_then(BrokerView::leader).is_some_and(|leader| leader.missed == 0)
+        };
+        let leaderless =
+            self.findings.iter().filter(|finding| ["no-quorum", "no-master"].contains(&finding.rule));
+        leaderless.filter_map(|finding| finding.broker.as_ref()).any(has_leader)
     }
 
     /// The findings at one broker name.
@@ -181,6 +194,14 @@ pub(crate) async fn watch(console: &Console) {
         watched.last_checkup.write().clone_from(&checkup);
         *watched.checkup.write() = checkup;
         watched.polled.notify_waiters();
-        watched.attention.pause(at, watched.attention.period(pause)).await;
+        let change = async {
+            tokio::time::sleep(pause / CHANGE_SPEEDUP).await;
+            watched.changed.notified().await;
+        };
+        tokio::select! {
+            biased;
+            () = watched.attention.pause(at, watched.attention.period(pause)) => {}
+            () = change => {}
+        }
     }
 }

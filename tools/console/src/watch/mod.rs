@@ -16,6 +16,7 @@ mod sums;
 mod topics;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use admin::console_users::Role;
@@ -70,12 +71,22 @@ pub(crate) struct Watched {
     attention: age::Attention,
     /// Signals new results of `brokers`, `checkup` and `groups`.
     polled: Notify,
+    /// The time of the last poll that found a new leader, or a process that had stopped or begun to respond.
+    changed_at: AtomicI64,
+    /// Ends the pause between two checkups after such a poll.
+    changed: Notify,
 }
 
 impl Watched {
     /// Notes a request of an open page.
     pub fn note_asked(&self, now: i64) {
         self.attention.note_asked(now);
+    }
+
+    /// Records that the poll of the time `at` has found the replicas changed, so that the findings are renewed soon.
+    fn record_change(&self, at: i64) {
+        self.changed_at.store(at, Relaxed);
+        self.changed.notify_one();
     }
 
     /// Waits a moment for the polls that a page has woken, and withdraws findings that are too old. Whatever an idle console has seen
@@ -100,7 +111,13 @@ impl Watched {
         // A server that hangs delays the next checkup. Its warning claims no health, and is shown with its age.
         let is_warning =
             |checkup: &checkup::Checkup| !checkup.is_calm() && now_ms() - checkup.at < WARNING_AGE_MAX_MS;
-        self.checkup.write().take_if(|checkup| !is_current(checkup) && !is_warning(checkup));
+        let cluster = self.cluster.read().clone();
+        let is_outdated = |checkup: &checkup::Checkup| {
+            checkup.at <= self.changed_at.load(Relaxed) && checkup.misses_a_leader_of(&cluster)
+        };
+        self.checkup
+            .write()
+            .take_if(|checkup| is_outdated(checkup) || (!is_current(checkup) && !is_warning(checkup)));
     }
 
     /// The brokers as a page shows them, with the processes that were down before the first poll.

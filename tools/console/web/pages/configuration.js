@@ -8,10 +8,17 @@ import { ask } from "../server.js";
 import { table } from "../table.js";
 import { several } from "../text.js";
 
-const WHICH = [["", t("Differs from the default")], ["mixed", t("Differs between brokers")], ["unknown", t("Default unknown")], ["all", t("All settings")]];
+const WHICH = [["", t("Differs from the default")], ["mixed", t("Differs between brokers")], ["identity", t("Names, ports and paths")], ["unknown", t("Default unknown")], ["all", t("All settings")]];
 
 const isUnknown = (key) => key.values.some((value, at) => value !== null && key.defaults[at] === null);
-const FILTERS = { "": (key) => key.is_changed, mixed: (key) => key.is_mixed, unknown: isUnknown, all: () => true };
+const isPending = (key) => key.pending.some((value) => value !== null);
+const FILTERS = {
+  "": (key) => key.is_changed || isPending(key),
+  mixed: (key) => key.is_mixed && !key.is_identity,
+  identity: (key) => key.is_identity,
+  unknown: isUnknown,
+  all: () => true,
+};
 
 /** `broker-a, broker-b n0`: a broker name stands for all its replicas. */
 function names(some, replicas) {
@@ -28,13 +35,19 @@ function grouped(values, replicas) {
   });
 }
 
+/** The values in force, and those that wait for a restart. */
+const current = (key, replicas) => [
+  grouped(key.values, replicas),
+  isPending(key) && h("div", { class: "pending" }, h("span", { class: "mixed" }, t("after a restart:")), grouped(key.pending, replicas)),
+];
+
 /** The settings of one broker name's processes. */
 function only(broker, { replicas, keys, late }) {
   const own = (all) => all.filter((_, at) => replicas[at].broker === broker);
   const narrowed = (key) => {
     const [values, defaults] = [own(key.values), own(key.defaults)];
     const isChanged = values.some((value, at) => value !== null && defaults[at] !== null && value !== defaults[at]);
-    return { ...key, values, defaults, is_changed: isChanged, is_mixed: new Set(values.filter((value) => value !== null)).size > 1 };
+    return { ...key, values, defaults, pending: own(key.pending), is_changed: isChanged, is_mixed: new Set(values.filter((value) => value !== null)).size > 1 };
   };
   return { replicas: own(replicas), keys: keys.map(narrowed).filter((key) => key.values.some((value) => value !== null)), late };
 }
@@ -48,7 +61,7 @@ export default function configuration(route) {
       return { ...all, ...(broker && only(broker, all)), brokers: [...new Set(all.replicas.map((replica) => replica.broker))] };
     },
     draw: ({ replicas, keys, late, brokers, ...found }) => {
-      const { which = "", text, broker = "" } = filtered();
+      const [{ which = "", broker = "" }, text] = [filtered(), filtered().text.trim()];
       // A reader who types a name looks for that setting, whatever its value.
       const isShown = (text && !which ? undefined : FILTERS[which]) ?? FILTERS.all;
       const rows = keys.filter((key) => isShown(key) && key.name.toLowerCase().includes(text.toLowerCase()));
@@ -61,11 +74,13 @@ export default function configuration(route) {
         missing(late),
         findings(found),
         table([
-          { name: t("Setting"), kind: "text title", by: (key) => key.name, of: (key) => h("code", {}, key.name) },
-          { name: t("Value"), kind: "text named", of: (key) => grouped(key.values, replicas) },
+          { name: t("Setting"), kind: "text title half", by: (key) => key.name, of: (key) => [h("code", {}, key.name), key.description && h("p", { class: "description" }, key.description)] },
+          { name: t("Value"), kind: "text named", of: (key) => current(key, replicas) },
           { name: t("Default"), kind: "text named", of: (key) => (key.default === null ? h("span", { class: "dim" }, t("unknown")) : grouped(key.defaults, replicas)) },
         ], rows, replicas.length ? unless(late, none) : t("No broker has responded.")),
-        h("p", { class: "empty" }, around(t("To change a setting, run {}. It says whether the setting needs a restart."), h("code", {}, "mqadmin updateBrokerConfig -c CLUSTER -k KEY -v VALUE"))),
+        h("p", { class: "empty" }, around(t("To change a setting, run {}. It says whether the setting needs a restart."), h("code", {}, "mqadmin updateBrokerConfig -c CLUSTER -a true -k KEY -v VALUE"))),
+        which === "mixed" && h("p", { class: "empty" }, around(t("Not listed: {}, in which brokers are expected to differ."),
+          h("a", { href: `#/configuration?${new URLSearchParams({ which: "identity", broker })}` }, t("names, ports and paths")))),
         !which && !text && unknown > 0 && h("p", { class: "empty" }, around(t("Not compared: {} whose default depends on the broker's host, or that this version does not have."),
           h("a", { href: `#/configuration?${new URLSearchParams({ which: "unknown", broker })}` }, several(unknown, "setting")))),
         foreign.length > 0 && h("p", { class: "empty" }, t("The defaults are Trireme's. A few of RocketMQ's ({0}) are different.", names(foreign, replicas))),

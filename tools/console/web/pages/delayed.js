@@ -3,10 +3,10 @@
 
 import { h } from "../dom.js";
 import { t } from "../language.js";
-import { clipped, facts, filtered, heading, missing, search, time, to, unless } from "../parts.js";
+import { atLeast, clipped, facts, filtered, heading, missing, search, time, to, unless } from "../parts.js";
 import { ask, now } from "../server.js";
 import { table } from "../table.js";
-import { bytes, count, span } from "../text.js";
+import { bytes, span } from "../text.js";
 import { pageOf } from "./lines.js";
 import { steps } from "./messages.js";
 
@@ -56,7 +56,7 @@ export default function delayed(route) {
         h("div", { class: "tools" }, search(text, t("Topic"), (value) => route.set({ text: value.trim(), from: "" }))),
         missing(data.late),
         !isKnown && h("p", { class: "late" }, t("{0} cannot list delayed messages: that needs a newer Trireme.", data.unsupported.join(", "))),
-        isKnown && facts({ [t("Pending with a level (all topics)")]: count(data.with_level), [t("Pending timers (all topics)")]: count(data.with_time) }),
+        isKnown && facts({ [t("Pending with a level (all topics)")]: atLeast(data.late, data.with_level), [t("Pending timers (all topics)")]: atLeast(data.late, data.with_time) }),
         data.is_estimate && h("p", { class: "dim" }, t("These numbers include recalled messages and those of deleted topics, until they are due.")),
         table(COLUMNS, data.rows, isKnown ? unless(data.late, none) : t("None on the other brokers, if there are any.")),
         steps(from > 0 && (() => route.set({ from: Math.max(0, from - SHOWN) || "" })), data.has_more && (() => route.set({ from: from + SHOWN })),

@@ -51,9 +51,6 @@ export function download(name, what, selection) {
   form({
     title: t("Download messages"), label: t("Save file"),
     text: t("Saves {0} as JSON lines, one message a line. mqadmin produce --json reads this form.", what),
-    run: () => {
-      const dialog = document.querySelector("dialog");
-      return save(name, selection, () => !dialog?.open);
-    },
+    run: (_, __, isCancelled) => save(name, selection, isCancelled),
   });
 }

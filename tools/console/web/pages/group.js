@@ -32,6 +32,7 @@ function verdict(data) {
   if (data.model === "BROADCASTING") return t("Lag unknown: broadcasting consumers keep their own offsets. {0}", connected);
   if (isIncomplete(data.late)) return lag ? t("Lag: at least {0}.", several(lag, "message")) : t("Lag unknown.");
   if (!data.queues.length) return t("No committed offsets yet. {0}", connected);
+  if (data.unclaimed) return t("Lag: {0}, and {1} in lite topics that no group has subscribed to. {2}", several(lag, "message"), count(data.unclaimed), connected);
   return lag ? t("Lag: {0}. {1}", several(lag, "message"), connected) : t("No lag. {0}", connected);
 }
 

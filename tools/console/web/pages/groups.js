@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { COLOURS } from "../findings.js";
 import { changes, form, perBroker, tell } from "../form.js";
 import { ruleTitle, t } from "../language.js";
-import { button, filtered, heading, lag, missing, pager, search, state, to, unless } from "../parts.js";
+import { atLeast, button, filtered, heading, isIncomplete, lag, missing, pager, search, state, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { table } from "../table.js";
 import { count, rate } from "../text.js";
@@ -27,7 +27,7 @@ export function edit(route, known) {
     fields: known ? fields : [{ name: "name", label: t("Name"), required: true }, ...fields],
     label: known ? t("Save") : t("Create"),
     run: async (values, confirmed) => {
-      const name = known?.name ?? values.name;
+      const name = known?.name ?? values.name.trim();
       await order(known ? "group" : "group/create", { ...(known ? changes(fields, values) : values), name, confirmed });
       tell(known ? t("{0} updated. ", name) : t("{0} created. ", name), { href: to("group", name), text: t("Open") });
       route.refresh();
@@ -36,14 +36,15 @@ export function edit(route, known) {
 }
 
 /** What an operator should see first of a group: the doctor's worst error or warning, if it has one. */
-function standing({ name, is_enabled: isEnabled, seen, finding }) {
+function standing({ name, is_enabled: isEnabled, seen, finding }, late) {
   if (finding && finding.severity !== "note") {
     return h("a", { href: to("group", name), title: finding.summary }, state(COLOURS[finding.severity], ruleTitle(finding.rule) ?? finding.rule.replaceAll("-", " ")));
   }
   if (!isEnabled) return state("warn", t("disabled"));
   if (!seen || seen.members === null) return "";
-  if (seen.members === 0) return seen.lag > 0 ? state("bad", t("no consumers")) : state("calm", t("offline"));
-  return state("good", t("connected"));
+  if (seen.members > 0) return state("good", t("connected"));
+  if (seen.lag > 0) return state("bad", t("no consumers"));
+  return isIncomplete(late) ? state("warn", t("no consumers, lag unknown")) : state("calm", t("offline"));
 }
 
 export default function groups(route) {
@@ -59,10 +60,10 @@ export default function groups(route) {
         missing(late),
         table([
           { name: t("Group"), by: "name", of: (row) => h("a", { href: to("group", row.name) }, row.name) },
-          { name: "", of: standing },
-          { name: t("Lag"), kind: "number", by: "lag", of: (row) => lag(row.seen) },
+          { name: "", of: (row) => standing(row, late) },
+          { name: t("Lag"), kind: "number", by: "lag", of: (row) => lag(row.seen, late) },
           { name: t("Lag trend"), kind: "wide", of: (row) => sketch(row.points) },
-          { name: t("Consumed / s"), kind: "number wide", by: "rate", of: (row) => (row.seen ? rate(row.seen.rate) : "–") },
+          { name: t("Consumed / s"), kind: "number wide", by: "rate", of: (row) => (row.seen ? atLeast(late, row.seen.rate, rate) : "–") },
           { name: t("Members"), kind: "number", by: "members", of: (row) => count(row.seen?.members) },
           { name: t("Topics"), kind: "text wide", of: (row) => row.seen?.topics.map((one) => one.topic).filter((name) => !name.startsWith("%")).slice(0, 3).join(", ") },
         ], rows, unless(late, text ? t("No groups match “{0}”.", text) : t("No consumer groups yet.")), { route, sort: "lag" }),

@@ -6,13 +6,13 @@ import { t } from "../language.js";
 import { clipped, facts, state, time, to } from "../parts.js";
 import { ask } from "../server.js";
 import { table } from "../table.js";
-import { bytes, instant } from "../text.js";
+import { INVISIBLE, bytes, instant, picture, several } from "../text.js";
 import { bodyOf, properties } from "./body.js";
 
 /**
  * @typedef {{id: string, place: string, topic: string, origin: string, broker: string, queue: number, offset: number, tag: string, keys: string,
  *   stored: number, tries: number, size: number, preview: string, is_raw: boolean,
- *   waits_for: "delayed" | "transaction" | null, is_resent: boolean}} Line
+ *   waits_for: "delayed" | "transaction" | null, is_resent: boolean, skipped?: number}} Line
  */
 
 /**
@@ -38,9 +38,15 @@ const COLUMNS = [
   { name: t("Offset"), kind: "number", by: (row) => row.offset, of: (row) => (row.waits_for ? state("calm", WAITS[row.waits_for]) : [row.is_resent && [state("good", t("resent")), " "], row.offset]) },
   { name: t("Tag"), kind: "wide", by: (row) => row.tag, of: (row) => clipped(row.tag) },
   { name: t("Keys"), kind: "wide", by: (row) => row.keys, of: (row) => clipped(row.keys) },
-  { name: t("Body"), kind: "body preview", of: (row) => (row.is_raw ? state("warn", t("compressed body cannot be expanded")) : row.preview) },
+  { name: t("Body"), kind: "body preview", of: (row) => (row.is_raw ? state("warn", t("compressed body cannot be expanded")) : row.preview.replace(INVISIBLE, picture)) },
   { name: t("Size"), kind: "number wide", by: (row) => row.size, of: (row) => bytes(row.size) },
 ];
+
+/**
+ * The mark above the last row that a live tail has read before it skipped messages.
+ * @param {Line} row
+ */
+const gap = ({ skipped }) => skipped && t("{0} skipped here.", several(skipped, "message"));
 
 /**
  * Asks for a message, and returns the function that draws it.
@@ -95,7 +101,7 @@ export function lines() {
     draw: (rows, empty = t("No messages found."), more = []) => {
       const listed = new Set(rows.map(keyOf));
       [...open.keys()].filter((key) => !listed.has(key)).forEach((key) => open.delete(key));
-      return table([...COLUMNS, ...more], rows, empty, { details });
+      return table([...COLUMNS, ...more], rows, empty, { details, gap });
     },
   };
 }

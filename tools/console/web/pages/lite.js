@@ -3,7 +3,7 @@
 
 import { h } from "../dom.js";
 import { t } from "../language.js";
-import { bounded, choice, clipped, facts, heading, missing, search, section, time, to, unless } from "../parts.js";
+import { atLeast, bounded, choice, clipped, facts, heading, missing, search, section, time, to, unless } from "../parts.js";
 import { ageOf, ask } from "../server.js";
 import { table } from "../table.js";
 import { count, several, span } from "../text.js";
@@ -13,8 +13,10 @@ import { count, several, span } from "../text.js";
  * @typedef {{client: string, open: number, until: number}} Holder
  * @typedef {{group: string, broker: string, offset: number | null, lag: number, since: number, subscribers: string[], holder: Holder | null}} Reader
  * @typedef {{name: string, broker: string, lag: number, since: number}} Behind
+ * @typedef {{name: string, broker: string, max: number, last: number}} Match
+ * @typedef {{found: Match[], is_partial: boolean, unclaimed: number}} Search
  * @typedef {{parents: string[], parent: string | null, lite_topics: number, expiration_minutes: number, invalid: string | null, places: Place[],
- *   readers: Reader[], groups: Record<string, {lag: number, longest: Behind[]}>, late: import("../parts.js").Late}} Lite
+ *   search: Search, readers: Reader[], groups: Record<string, {lag: number, longest: Behind[]}>, late: import("../parts.js").Late}} Lite
  */
 
 /**
@@ -84,8 +86,22 @@ function lags(data, parent) {
   if (!groups.length) return h("p", { class: "empty" }, unless(data.late, t("No lite group is bound to this topic.")));
   return groups.map(([name, { lag, longest }]) => section(
     [h("a", { href: to("group", name) }, name), lag > 0 && t(": lag of {0}, the most in", several(lag, "message"))],
-    table(ranking(parent), longest, unless(data.late, t("No lag.")))));
+    table(ranking(parent), longest, unless(data.late, data.search.unclaimed ? t("No lag in the lite topics that it has subscribed to.") : t("No lag.")))));
 }
+
+/**
+ * The lite topics whose names contain the text of the search.
+ * @param {Lite} data
+ * @param {string} parent
+ */
+const matches = ({ search: { found, is_partial: isPartial }, late }, parent) => section(t("Lite topics"),
+  table([
+    { name: t("Lite topic"), by: (row) => row.name, of: (row) => h("a", { href: litePage(parent, row.name) }, row.name) },
+    { name: t("Max offset"), kind: "number", by: (row) => row.max, of: (row) => count(row.max) },
+    { name: t("Last message"), kind: "time", by: (row) => row.last, of: (row) => time(row.last) },
+    { name: t("Broker"), kind: "wide", by: (row) => row.broker, of: (row) => row.broker },
+  ], found, isPartial ? t("Unknown: the data is incomplete.") : unless(late, t("No lite topics found."))),
+  isPartial && h("p", { class: "empty" }, t("There may be more. Enter a longer part of the name, or the whole name.")));
 
 /** @param {import("../parts.js").Route} route */
 export default function lite(route) {
@@ -97,16 +113,20 @@ export default function lite(route) {
     draw: (data) => {
       const [{ name }, { parent }] = [selected(), data];
       if (!parent) return [heading(t("Lite topics")), missing(data.late), h("p", { class: "empty" }, unless(data.late, t("No topic has the type LITE.")))];
+      const others = data.search.found.filter((one) => one.name !== name);
+      const isOnlyPart = others.length > 0 && data.places.every((place) => place.max === 0) && data.readers.every((reader) => !reader.subscribers.length);
       return [
         heading(t("Lite topics"), h("a", { class: "button", href: to("topic", parent) }, t("Parent topic"))),
         h("div", { class: "tools" },
           choice(parent, data.parents.map((one) => [one, one]), t("Parent topic"), (/** @type {string} */ topic) => route.set({ topic })),
           search(name, t("Name of a lite topic"), (value) => route.set({ name: value.trim() }))),
         missing(data.late),
-        facts({ [t("Lite topics")]: count(data.lite_topics), [t("Expire after")]: data.expiration_minutes > 0 ? t("{0} without a message", span(data.expiration_minutes * 60000)) : t("never") }),
+        facts({ [t("Lite topics")]: atLeast(data.late, data.lite_topics), [t("Expire after")]: data.expiration_minutes > 0 ? t("{0} without a message", span(data.expiration_minutes * 60000)) : t("never") }),
         data.invalid && h("p", { class: "trouble", role: "alert" }, data.invalid),
+        data.search.unclaimed > 0 && h("p", { class: "late" }, t("Lite topics that no group has subscribed to have {0}.", several(data.search.unclaimed, "message"))),
         !name && lags(data, parent),
-        name && !data.invalid && [
+        !data.invalid && (!name || others.length > 0) && matches(data, parent),
+        name && !data.invalid && !isOnlyPart && [
           section(name, table(PLACES, data.places, unless(data.late, t("No broker has it, and none takes its messages.")))),
           section(t("Groups"), table(READERS, data.readers, unless(data.late, t("No lite group is bound to this topic.")))),
         ],

@@ -33,12 +33,16 @@ function groups(route, found, story) {
   ], story.groups, isDropped ? t("No group gets this message.") : t("No group consumes this topic.")));
 }
 
+/** The system topics in which a delayed or half message waits. Their queues and offsets are not those that consumers see. */
+const HIDDEN = ["rmq_sys_wheel_timer", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC"];
+const isWaiting = ({ topic }) => HIDDEN.includes(topic);
+
 const history = (story) => section(t("History"), table([
   { name: t("Stored"), of: (one) => h("a", { href: pageOf({ topic: one.topic, place: one.offset_id, id: story.id }) }, time(one.stored_ms)) },
   { name: t("As"), kind: "text", of: (one) => heard(one.role) },
-  { name: t("Topic"), of: (one) => one.topic },
-  { name: t("Queue"), kind: "number wide", of: (one) => `${one.broker} ${one.queue}` },
-  { name: t("Offset"), kind: "number wide", of: (one) => one.offset },
+  { name: t("Topic"), of: (one) => (isWaiting(one) ? "–" : one.topic) },
+  { name: t("Queue"), kind: "number wide", of: (one) => (isWaiting(one) ? one.broker : `${one.broker} ${one.queue}`) },
+  { name: t("Offset"), kind: "number wide", of: (one) => (isWaiting(one) ? "–" : one.offset) },
 ], story.records));
 
 export default function message(route) {
@@ -68,7 +72,7 @@ export default function message(route) {
         { name: "", of: (one) => (one.is_success ? state("good", t("succeeded")) : state("bad", t("failed"))) },
       ], traces)),
       body(),
-      section(t("Location"), facts({ [t("Topic")]: found.topic, [t("Broker")]: h("a", { href: to("broker", found.broker) }, found.broker), [t("Queue")]: `${found.queue}`, [t("Offset")]: h("a", { href: browse(found.topic, found) }, `${found.offset}`), [t("Born host")]: found.born_host, [t("Born time")]: instant(found.born), [t("Store host")]: found.store_host, [t("Offset message ID")]: found.place })),
+      section(t("Location"), facts({ [t("Topic")]: isWaiting(found) ? found.origin : found.topic, [t("Broker")]: h("a", { href: to("broker", found.broker) }, found.broker), [t("Queue")]: !isWaiting(found) && `${found.queue}`, [t("Offset")]: !isWaiting(found) && h("a", { href: browse(found.topic, found) }, `${found.offset}`), [t("Born host")]: found.born_host, [t("Born time")]: instant(found.born), [t("Store host")]: found.store_host, [t("Offset message ID")]: found.place })),
       properties(found),
     ],
   };

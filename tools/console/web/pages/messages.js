@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { t } from "../language.js";
-import { button, choice, filtered, heading, missing, search, state, timeField, unless } from "../parts.js";
+import { button, choice, filtered, heading, missing, pageButton, search, state, timeField, unless } from "../parts.js";
 import { ask, now } from "../server.js";
 import { count, instant, several } from "../text.js";
 import { download } from "./download.js";
@@ -14,9 +14,9 @@ const WAYS = [["", t("latest")], ["time", t("by time")], ["offset", t("by queue 
 const TAIL_MAX = 200;
 
 /** Buttons for the pages before and after this one, where there are any, and a note. */
-export const steps = (previous, next, note) => (previous || next || note) && h("nav", { class: "pager", "aria-label": t("Pagination") },
-  h("button", { type: "button", disabled: !previous, onclick: previous }, t("Previous")),
-  h("button", { type: "button", disabled: !next, onclick: next }, t("Next")),
+export const steps = (previous, next, note) => (previous || next || note) && h("nav", { class: "pager", "data-key": "pager", "aria-label": t("Pagination") },
+  pageButton(t("Previous"), previous),
+  pageButton(t("Next"), next),
   h("span", {}, note));
 
 /**
@@ -49,7 +49,8 @@ function tail() {
     const before = last.selected === selected ? last : { rows: [], skipped: 0 };
     const found = await ask("search", { ...selection, since: before.head, opened: before.opened });
     const skipped = before.head ? before.skipped + found.remaining : 0;
-    last = { ...found, selected, skipped, opened: before.opened ?? found.at, rows: [...found.rows, ...before.rows].slice(0, TAIL_MAX) };
+    const older = before.rows.map((row, at) => (at === 0 ? { ...row, skipped: (row.skipped ?? 0) + found.remaining } : row));
+    last = { ...found, selected, skipped, opened: before.opened ?? found.at, rows: [...found.rows, ...older].slice(0, TAIL_MAX) };
     return last;
   };
 }

@@ -4,7 +4,7 @@ import { chart, sketch } from "../chart.js";
 import { h } from "../dom.js";
 import { findings } from "../findings.js";
 import { heard, t } from "../language.js";
-import { lag, missing, section, to, unless } from "../parts.js";
+import { isIncomplete, lag, missing, section, to, unless } from "../parts.js";
 import { ageOf, ask } from "../server.js";
 import { table } from "../table.js";
 import { count, moment, several, span } from "../text.js";
@@ -33,16 +33,19 @@ function sum(traffic) {
 /** The share of successful attempts. It is rounded down, so that no failure hides behind 100 %. */
 const share = ({ attempts, failures }) => (attempts > 0 ? `${(Math.floor((1e5 * (attempts - failures)) / attempts) / 1e3).toFixed(3)} %` : count(null));
 
+/** A broker name that is down may have further topics and groups. */
+const counted = (number, noun, late) => `${number !== null && isIncomplete(late) ? "≥ " : ""}${several(number, noun)}`;
+
 /** The results of the probe. */
 function availability({ brokers, points }, route) {
   return section(t("Availability"),
     h("div", { class: "pair" }, chart({ points, names: [t("ms from end to end")] }), chart({ points, names: [null, t("failed probes / s")] })),
     table([
       { name: t("Broker"), by: (broker) => broker.name, of: (broker) => h("a", { href: to("broker", broker.name) }, broker.name) },
-      { name: t("Availability"), kind: "number", by: (broker) => -broker.failures / Math.max(broker.attempts, 1), of: share },
+      { name: t("Availability"), kind: "number", by: (broker) => -broker.failures / Math.max(broker.attempts, 1), of: (broker) => (broker.is_denied ? t("refused") : share(broker)) },
       { name: t("Probes"), kind: "number", by: (broker) => broker.attempts, of: (broker) => count(broker.attempts) },
       { name: t("Failures"), kind: "number", by: (broker) => broker.failures, of: (broker) => count(broker.failures) },
-      { name: "", kind: "wide", of: (broker) => (broker.is_open ? broker.problem : t("closed to producers")) },
+      { name: "", kind: "text", of: (broker) => (broker.is_open ? broker.problem : t("closed to producers")) },
     ], brokers),
     h("small", {}, t("Recorded since the console started at {0}.", moment(route.started))));
 }
@@ -54,7 +57,7 @@ export default function overview(route) {
     load: () => ask("overview"),
     draw: (data) => [
       h("header", { class: "verdict" }, h("h1", {}, data.headline ? heard(data.headline) : t("The state of the cluster is unknown until the next check ends.")),
-        h("p", {}, t("{0}, {1}", several(data.topic_count, "topic"), several(data.group_count, "consumer group")),
+        h("p", {}, t("{0}, {1}", counted(data.topic_count, "topic", data.late), counted(data.group_count, "consumer group", data.late)),
           data.checked && t("; checked {0} ago", span(ageOf(data.checked))), age(data.cluster))),
       data.headline && findings(data),
       chart({ points: sum(data.traffic), names: [t("in / s"), t("out / s")], marks: marks(data) }),
@@ -64,7 +67,7 @@ export default function overview(route) {
       h("div", { class: "pair" },
         section(t("Highest consumer lag"), table([
           { name: t("Consumer group"), by: (group) => group.name, of: (group) => h("a", { href: to("group", group.name) }, group.name) },
-          { name: t("Lag"), kind: "number", by: (group) => group.lag, of: lag },
+          { name: t("Lag"), kind: "number", by: (group) => group.lag, of: (group) => lag(group, data.late) },
           { name: "", kind: "wide", of: (group) => sketch(group.points) },
           { name: t("Members"), kind: "number", by: (group) => group.members, of: (group) => count(group.members) },
         ], data.groups, unless(data.late, t("No consumer groups yet.")))),

@@ -13,6 +13,12 @@ import { library } from "./members.js";
 
 const SHOWN = 50;
 
+/**
+ * A console introduces itself to the brokers as a Java client, so only its producer group tells it from one.
+ * @param {Producer} producer
+ */
+const libraryOf = (producer) => (producer.groups.includes("CONSOLE_PRODUCER") ? t("Trireme console") : library(producer));
+
 /** @type {import("../table.js").Column<Producer>[]} */
 const COLUMNS = [
   { name: t("Client"), kind: "text", by: "id", of: (row) => row.id },
@@ -24,7 +30,7 @@ const COLUMNS = [
       row.is_grpc ? h("a", { href: to("topic", name) }, name) : name)),
   },
   { name: t("Address"), kind: "wide", by: "address", of: (row) => row.address },
-  { name: t("Library"), kind: "wide", by: "library", of: library },
+  { name: t("Library"), kind: "wide", by: "library", of: libraryOf },
   { name: t("Brokers"), kind: "text wide", of: (row) => row.brokers.join(", ") },
   { name: t("Last heartbeat"), kind: "time wide", by: "seen", of: (row) => moment(row.seen) },
 ];

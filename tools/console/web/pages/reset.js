@@ -11,12 +11,35 @@ import { count, instant, several } from "../text.js";
 
 const PLACES = [["end", t("to latest (skip all lag)")], ["start", t("to earliest (consume everything again)")], ["time", t("to a timestamp")]];
 
-function meaning({ again, skipped, filter, late }) {
-  if (!again && !skipped) return isIncomplete(late) ? t("No change on the brokers that respond.") : t("No change: the group is already at these offsets.");
+/** What happens in the queues in which the group has an offset, or starts after the first message. */
+function moves({ again, skipped }) {
   const [repeated, left] = [several(again, "message"), several(skipped, "message")];
-  const filtered = filter ? ` ${t("These numbers include the messages that its filter {0} leaves out.", filter)}` : "";
-  if (again && skipped) return t("The group will consume {0} again, and will skip {1}.", repeated, left) + filtered;
-  return (again ? t("The group will consume {0} again.", repeated) : t("The group will skip {0}.", left)) + filtered;
+  if (again && skipped) return t("The group will consume {0} again, and will skip {1}.", repeated, left);
+  if (again) return t("The group will consume {0} again.", repeated);
+  return skipped > 0 && t("The group will skip {0}.", left);
+}
+
+/** The numbers count all messages of a queue. */
+function aboutFilter(filter) {
+  if (filter === null) return t("If the group has a filter, these numbers include the messages that it leaves out.");
+  return !["", "*"].includes(filter.trim()) && t("These numbers include the messages that its filter {0} leaves out.", filter);
+}
+
+function meaning({ again, skipped, first, queues, filter, late }) {
+  if (again || skipped || first) {
+    const started = again ? t("It will also consume {0} in queues where it has no offset yet.", several(first, "message")) : t("The group will consume {0}.", several(first, "message"));
+    return [moves({ again, skipped }), first > 0 && started, aboutFilter(filter)].filter(Boolean).join(" ");
+  }
+  if (isIncomplete(late)) return t("No change on the brokers that respond.");
+  const isNew = queues.length > 0 && queues.every((step) => step.now < 0);
+  return isNew ? t("The group will start at these offsets, with no message to consume yet.") : t("No change: the group is already at these offsets.");
+}
+
+/** What the reset does in one queue. */
+function effect({ now, then, first }) {
+  if (first > 0) return t("{0} to consume", count(first));
+  if (now < 0 || now === then) return "";
+  return now > then ? t("{0} again", count(now - then)) : t("{0} skipped", count(then - now));
 }
 
 /** @param {{group: string, topic: string, time: number}} reset */
@@ -38,7 +61,8 @@ async function confirm(route, reset, where) {
         throw new Error(t("Nothing was reset, because the effect has changed. Check it, and confirm again."));
       }
       const figures = [several(done.again, "message"), several(done.skipped, "message")];
-      tell(t("Offsets of {0} reset: {1} again, {2} skipped. ", reset.group, ...figures), { href: to("group", reset.group), text: t("View group") });
+      const started = done.first > 0 ? `${t("The group will consume {0}.", several(done.first, "message"))} ` : "";
+      tell(t("Offsets of {0} reset: {1} again, {2} skipped. ", reset.group, ...figures) + started, { href: to("group", reset.group), text: t("View group") });
     },
   });
   await preview().catch((error) => { text.textContent = error.message; });
@@ -81,7 +105,7 @@ export default function reset(route) {
           { name: t("Queue"), by: (step) => `${step.broker} ${step.id}`, of: (step) => `${step.broker} ${step.id}` },
           { name: t("Current offset"), kind: "number", by: (step) => step.now, of: (step) => (step.now < 0 ? t("none") : count(step.now)) },
           { name: t("New offset"), kind: "number", by: (step) => step.then, of: (step) => count(step.then) },
-          { name: "", of: (step) => (step.now < 0 || step.now === step.then ? "" : step.now > step.then ? t("{0} again", count(step.now - step.then)) : t("{0} skipped", count(step.then - step.now))) },
+          { name: "", of: effect },
         ], preview.queues),
       ],
     ],

@@ -40,7 +40,10 @@ export function send(route, topic) {
       // A form turns the line breaks of a text area into CR LF in some browsers.
       const body = values.body.replaceAll("\r\n", "\n");
       const sent = await order("send", { ...values, body, properties: properties(values.properties), topic });
-      tell(t("Stored in queue {0} of {1}. ", sent.queue, sent.broker), { href: to("message", topic, sent.place || sent.id), text: t("View message") });
+      // A delayed message waits in a system topic, whose queue means nothing to its sender.
+      const isDelayed = values.delay_seconds > 0 || values.delay_level > 0;
+      const stored = isDelayed ? t("Stored on {0}, and delivered when it is due. ", sent.broker) : t("Stored in queue {0} of {1}. ", sent.queue, sent.broker);
+      tell(stored, { href: to("message", topic, sent.place || sent.id), text: t("View message") });
       route.refresh();
     },
   });

@@ -5,7 +5,7 @@ import { h, redraw } from "../dom.js";
 import { findings } from "../findings.js";
 import { deleted, form, tell } from "../form.js";
 import { t } from "../language.js";
-import { button, facts, heading, missing, section, setting, time, to, unless } from "../parts.js";
+import { atLeast, button, facts, heading, isIncomplete, missing, section, setting, time, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { table } from "../table.js";
 import { bytes, count, rate } from "../text.js";
@@ -31,6 +31,8 @@ function permission({ is_readable: isReadable, is_writable: isWritable }) {
 
 const sum = (queues, of) => queues.reduce((all, queue) => all + of(queue), 0);
 
+const hasQueues = (data) => data.queues.length > 0 || isIncomplete(data.late);
+
 /**
  * An answer that costs the brokers more than the rest of the page, which does not wait for it. It is asked for again when the topic has
  * changed, and not after a refusal.
@@ -53,8 +55,9 @@ function slow(pauseMs, load) {
   return kept;
 }
 
-function sizeOf({ value }) {
+function sizeOf({ value }, late) {
   if (!value || value.bytes === null) return "–";
+  if (isIncomplete(late)) return atLeast(late, value.bytes, bytes);
   return value.is_exact ? bytes(value.bytes) : h("span", { title: t("Estimated from samples of its messages.") }, `≈ ${bytes(value.bytes)}`);
 }
 
@@ -65,7 +68,7 @@ export default function topic(route) {
   const isReadable = (data) => Object.values(data.brokers).some((settings) => settings.is_readable);
   const messages = (data) => {
     if (!isReadable(data)) return h("p", { class: "empty" }, t("The topic is not readable."));
-    if (latest.value) return rows.draw(latest.value.rows, unless(latest.value.late, t("No messages yet.")));
+    if (latest.value) return rows.draw(latest.value.rows, unless({ ...data.late, ...latest.value.late }, t("No messages yet.")));
     return h("p", { class: "empty" }, latest.error?.message ?? t("Loading…"));
   };
   const queueLink = ({ broker, id, min }) => (route.mayRead ? h("a", { href: browse(name, { broker, queue: id, offset: min }) }, `${id}`) : `${id}`);
@@ -94,10 +97,10 @@ export default function topic(route) {
       missing(data.late),
       findings(data),
       facts({
-        [t("Messages in / s")]: data.queues.length > 0 && rate(data.rate),
-        [t("Retained")]: data.queues.length > 0 && count(sum(data.queues, (queue) => queue.max - queue.min)),
-        [t("Size")]: sizeOf(size),
-        [t("Highest lag")]: data.groups.some((group) => group.lag >= 0) && count(Math.max(...data.groups.map((group) => group.lag ?? 0))),
+        [t("Messages in / s")]: hasQueues(data) && atLeast(data.late, data.rate, rate),
+        [t("Retained")]: hasQueues(data) && atLeast(data.late, sum(data.queues, (queue) => queue.max - queue.min)),
+        [t("Size")]: sizeOf(size, data.late),
+        [t("Highest lag")]: data.groups.some((group) => group.lag >= 0) && atLeast(data.late, Math.max(...data.groups.map((group) => group.lag ?? 0))),
       }, "figures"),
       chart({ ...range.of(data), names: [t("in / s"), t("consumed / s, all groups")] }),
       range.choice(),
@@ -109,8 +112,8 @@ export default function topic(route) {
       }),
       section(t("Consumer groups"), table([
         { name: t("Group"), by: (group) => group.name, of: (group) => h("a", { href: to("group", group.name) }, group.name) },
-        { name: t("Lag"), kind: "number", by: (group) => group.lag, of: (group) => count(group.lag) },
-        { name: t("Consumed / s"), kind: "number", by: (group) => group.rate, of: (group) => (group.topic ? rate(group.rate) : "–") },
+        { name: t("Lag"), kind: "number", by: (group) => group.lag, of: (group) => atLeast(data.late, group.lag) },
+        { name: t("Consumed / s"), kind: "number", by: (group) => group.rate, of: (group) => (group.topic ? atLeast(data.late, group.rate, rate) : "–") },
         { name: t("Consumed up to"), kind: "time wide", by: (group) => group.consumed_to, of: (group) => time(group.consumed_to) },
         { name: t("Members"), kind: "number", by: (group) => group.members, of: (group) => count(group.members) },
       ], data.groups, unless(data.late, t("No group consumes this topic.")))),

@@ -3,10 +3,10 @@
 import { h } from "../dom.js";
 import { changes, form, perBroker, tell } from "../form.js";
 import { t } from "../language.js";
-import { button, choice, filtered, heading, missing, pager, search, time, to, unless } from "../parts.js";
+import { atLeast, button, choice, filtered, heading, missing, pager, search, time, to, unless } from "../parts.js";
 import { ask, order } from "../server.js";
 import { table } from "../table.js";
-import { count, rate } from "../text.js";
+import { rate } from "../text.js";
 
 const SHOWN = 50;
 const KINDS = [["", t("Application topics")], ["retry", t("Retry topics")], ["dead", t("Dead-letter topics")], ["system", t("System topics")], ["all", t("All topics")]];
@@ -27,8 +27,9 @@ function make(route) {
     ],
     label: t("Create"),
     run: async (values, confirmed) => {
-      await order("topic/create", { ...values, confirmed });
-      tell(t("{0} created. ", values.name), { href: to("topic", values.name), text: t("Open") });
+      const name = values.name.trim();
+      await order("topic/create", { ...values, name, confirmed });
+      tell(t("{0} created. ", name), { href: to("topic", name), text: t("Open") });
       route.refresh();
     },
   });
@@ -66,8 +67,8 @@ export default function topics(route) {
         missing(late),
         table([
           { name: t("Topic"), by: "name", of: (row) => h("a", { href: to("topic", row.name) }, row.name) },
-          { name: t("In / s"), kind: "number", by: "rate", of: (row) => (row.kept === null ? "–" : rate(row.rate)) },
-          { name: t("Retained"), kind: "number", by: "kept", of: (row) => count(row.kept) },
+          { name: t("In / s"), kind: "number", by: "rate", of: (row) => (row.kept === null ? "–" : atLeast(late, row.rate, rate)) },
+          { name: t("Retained"), kind: "number", by: "kept", of: (row) => atLeast(late, row.kept) },
           { name: t("Last message"), kind: "time wide", by: "last", of: (row) => time(row.last) },
           { name: t("Queues per broker"), kind: "number wide", by: "queues", of: (row) => (row.read_queues === row.write_queues ? row.read_queues : `${row.read_queues} r, ${row.write_queues} w`) },
           { name: t("Type"), kind: "wide", by: "type", of: (row) => row.message_type.toLowerCase() },

@@ -266,7 +266,7 @@ async fn a_harmful_change_needs_a_confirmation_that_asks_the_brokers_again() {
     // A busy topic can still be deleted, and the notice has the real number.
     site.store_unread(7).await;
     confirm(&mut site.browser);
-    site.browser.wait_for_text("it has 42 unread messages of group billing");
+    site.browser.wait_for_text("orders deleted. On broker-a, it had 42 unread messages of group billing");
     site.change("topic/create", &json!({"name": "orders"}));
 
     site.change("group/create", &json!({"name": "audit"}));

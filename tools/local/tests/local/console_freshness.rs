@@ -143,6 +143,27 @@ impl Site {
         offsets::consumed(&self.session, &self.address(broker).await, "billing", &queue).await.unwrap()
     }
 
+    /// Makes a member of `billing` that filters `orders` by these tags, and pulls nothing. It leaves when the result is stopped.
+    pub async fn join(&self, broker: &str, tags: &str) -> Session {
+        let subscriptions = [("orders", tags), ("%RETRY%billing", "*")].map(
+            |(topic, tags)| json!({"topic": topic, "subString": tags, "expressionType": "TAG", "subVersion": 1}),
+        );
+        let consumer = json!({"groupName": "billing", "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING",
+            "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET", "subscriptionDataSet": subscriptions});
+        let body = json!({"clientID": "member", "consumerDataSet": [consumer]}).to_string();
+        let (tls, user) = (ClientTls::trusting_everybody(), Credentials::new("admin", "admin-secret"));
+        let member = Session::start(None, Some(tls), Some(user));
+        let heartbeat = RemotingCommand::request(RequestCode::HeartBeat).with_body(body);
+        member.ask(&self.address(broker).await, heartbeat).await.unwrap();
+        member
+    }
+
+    /// Ticks the box that confirms the dialog's warnings, and submits it.
+    pub fn confirm(&mut self) {
+        self.browser.wait_for("document.querySelector('dialog [name=is_confirmed]').click() === undefined");
+        self.submit();
+    }
+
     pub fn open(&mut self, page: &str) {
         self.browser.open("about:blank");
         self.browser.open(&format!("{}/{page}", self.home));
@@ -426,9 +447,11 @@ async fn a_message_takes_the_current_route_and_a_mistyped_topic_has_no_rows() {
 
     site.choose("Topic", "orders");
     site.put_topic("broker-a", "orders", 1, READ_WRITE).await;
-    for level in ["0", "18"] {
+    for (level, notice) in [("0", "Stored in queue"), ("18", "delivered when it is due")] {
         send(&mut site, level);
-        site.browser.wait_for("!document.querySelector('dialog') && document.querySelector('.told').innerText.includes('Stored in queue')");
+        site.browser.wait_for(&format!(
+            "!document.querySelector('dialog') && document.querySelector('.told').innerText.includes('{notice}')"
+        ));
     }
     send(&mut site, "99");
     site.dialog_says("the delay level must be at most 18 on broker-a, got 99");

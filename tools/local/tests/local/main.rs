@@ -2,8 +2,11 @@
 
 mod browser;
 mod console;
+mod console_absent_broker;
 mod console_browsing;
 mod console_clients;
+mod console_dead_letters;
+mod console_details;
 mod console_facts;
 mod console_faults;
 mod console_findings;

@@ -68,10 +68,25 @@ impl Servers {
 
     /// Starts a broker process that has ended. It keeps its address if its settings have a `listenPort`.
     pub fn start_again(&mut self, name: &str) {
+        self.respawn(name);
+        self.wait_for(name, "boot success");
+    }
+
+    /// Kills the name server or a console, and starts it again at the same address.
+    pub fn restart(&mut self, name: &str) {
+        let ready = if name == "namesrv" { "boot success" } else { "The console is at" };
+        let (port, config) = (self.wait_for(name, ready).port(), self.file(name, "0.conf"));
+        self.end(name, Signal::KILL);
+        let settings = std::fs::read_to_string(&config).unwrap();
+        std::fs::write(&config, settings.replace("listenPort=0", &format!("listenPort={port}"))).unwrap();
+        self.respawn(name);
+        self.wait_for(name, ready);
+    }
+
+    fn respawn(&mut self, name: &str) {
         let log = File::create(self.file(name, "log")).unwrap();
         let (command, child) = self.children.get_mut(name).unwrap();
         *child = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
-        self.wait_for(name, "boot success");
     }
 
     /// Whether a command of `mqadmin` succeeded, and its output.
