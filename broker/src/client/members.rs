@@ -1,6 +1,7 @@
 //! What each member of a consumer group has said about itself.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use diagnostics::filter_text;
 use protocol::body::SubscriptionData;
@@ -20,13 +21,14 @@ pub(crate) struct Member {
     pub(crate) filters: Filters,
 }
 
-/// A member's filter for each topic. That for the group's retry topic lists the member's other topics.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Filters(pub(super) BTreeMap<String, String>);
+/// A member's filter for each topic. That for the group's retry topic lists the member's other topics. Clones share
+/// their memory.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Filters(pub(super) Arc<BTreeMap<String, String>>);
 
 impl Filters {
     pub(super) fn of(subscriptions: &[SubscriptionData]) -> Self {
-        Self(subscriptions.iter().map(|data| (data.topic.clone(), text_of(data))).collect())
+        Self(Arc::new(subscriptions.iter().map(|data| (data.topic.clone(), text_of(data))).collect()))
     }
 
     /// The filters that the application has chosen.

@@ -263,13 +263,20 @@ impl<C: Clone> ClientRegistry<C> {
         let subscriptions = compared(group, subscriptions);
         let subscriptions = if self.has_room_for_filters(&subscriptions) { &subscriptions[..] } else { &[] };
         let Some(ConsumerGroup { members, own, .. }) = self.consumers.get_mut(group) else { return };
+        let mut filters = Filters::of(subscriptions);
+        // Members that join one after the other nearly always have the same filters, and one copy serves them all.
+        if let Some((_, previous)) = own.range(..connection_id).next_back()
+            && previous.filters == filters
+        {
+            filters = previous.filters.clone();
+        }
         let Some((client, member)) = members.get(&connection_id).zip(own.get_mut(&connection_id)) else {
             return;
         };
-        let before = std::mem::replace(&mut member.filters, Filters::of(subscriptions));
+        let before = std::mem::replace(&mut member.filters, filters);
         self.filter_bytes += member.filters.bytes();
         let by_topic: BTreeMap<_, _> = subscriptions.iter().map(|data| (&data.topic, data)).collect();
-        for (topic, text) in &member.filters.0 {
+        for (topic, text) in &*member.filters.0 {
             self.filters
                 .update(group, topic, |filters| filters.add(text, by_topic[topic], &client.client_id, now));
         }
@@ -290,7 +297,7 @@ impl<C: Clone> ClientRegistry<C> {
     /// Takes back a member's own filters. `silent` has its id, and when it was last seen, unless it has given them up.
     fn release(&mut self, group: &str, own: &Filters, silent: Option<(&str, Instant)>) {
         self.filter_bytes -= own.bytes();
-        for (topic, text) in &own.0 {
+        for (topic, text) in &*own.0 {
             self.filters.update(group, topic, |filters| filters.remove(text, silent));
         }
         if let Some(members) = self.consumers.get_mut(group) {

@@ -39,6 +39,19 @@ fn registry() -> ClientRegistry<u64> {
 }
 
 #[test]
+fn members_with_equal_filters_share_one_copy() {
+    let (now, mut registry) = (Instant::now(), registry());
+    for (connection_id, tags) in [(1, "paid"), (2, "paid"), (3, "refunded")] {
+        let subscriptions = vec![subscribe("T", tags, 1)];
+        registry.register_consumer("G", PUSH, subscriptions.clone(), &client(connection_id, now));
+        registry.describe("G", connection_id, &subscriptions, now);
+    }
+    let filters_of = |connection_id| &registry.consumers["G"].own[&connection_id].filters.0;
+    assert!(Arc::ptr_eq(filters_of(1), filters_of(2)));
+    assert_eq!([2, 3].map(|connection_id| filters_of(connection_id)["T"].as_str()), ["paid", "refunded"]);
+}
+
+#[test]
 fn a_new_member_or_another_topic_changes_the_group_and_a_repeated_heartbeat_does_not() {
     let now = Instant::now();
     let mut registry = registry();
