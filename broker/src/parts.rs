@@ -257,8 +257,7 @@ impl BrokerParts {
             Arc::clone(&shared_config) as _,
         ];
         tables.extend(features.iter().flat_map(|feature| feature.tables()));
-        let unread =
-            Unread::new(&config, &topics, &groups, &offsets, (&lite, &pop), &transaction_table, &runtime);
+        let unread = Unread::new(&config, &topics, &groups, &offsets, (&lite, &pop), &runtime);
         let floor = Arc::new(Floor::new(Arc::clone(&features), unread));
         let arrivals = Arrivals::new(&long_polling, &features, Arc::clone(&registration));
         let refusals = Arc::new(RecentRefusals::new(machine.clone()));

@@ -16,7 +16,7 @@ pub(crate) struct Floor {
     pub(crate) unread: Unread,
     /// Whether the features have their tables. Until then any message may be waiting or unread.
     is_loaded: AtomicBool,
-    /// The furthest segments that retention has found pinned since the mover last looked.
+    /// The most urgent, and then the furthest, segments that retention has found pinned since the mover last looked.
     pinned: Mutex<Option<PinnedSegments>>,
     asked: Notify,
 }
@@ -57,7 +57,9 @@ impl WaitingMessages for Floor {
 
     fn move_forward(&self, pinned: PinnedSegments) {
         let mut known = self.pinned.lock();
-        *known = known.filter(|known| known.before > pinned.before).or(Some(pinned));
+        *known = known
+            .filter(|known| (known.is_short, known.before) > (pinned.is_short, pinned.before))
+            .or(Some(pinned));
         self.asked.notify_one();
     }
 }
@@ -65,10 +67,6 @@ impl WaitingMessages for Floor {
 impl UnreadMessages for Floor {
     fn first_position(&self, log: &dyn LocalQueues) -> u64 {
         if self.is_loaded.load(Ordering::Acquire) { self.unread.first_position(log) } else { 0 }
-    }
-
-    fn first_local_only(&self, log: &dyn LocalQueues) -> u64 {
-        if self.is_loaded.load(Ordering::Acquire) { self.unread.first_local_only(log) } else { 0 }
     }
 
     fn will_delete(&self, log: &dyn LocalQueues, before: u64) {

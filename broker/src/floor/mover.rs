@@ -142,6 +142,8 @@ impl Mover {
             let needed = before.min(pinned.before);
             pop.move_before(before, needed, is_crowded).await?;
             lite.dead_letter_before(needed).await?;
+        } else if store.queue_positions().is_tiered() {
+            pop.move_before(before, 0, false).await?;
         }
         let deadline = writer.runtime.now() + MOVED_WITHIN;
         while writer.log.is_leader() && writer.runtime.now() < deadline {
@@ -186,8 +188,9 @@ impl MoverParts {
             return Ok(None);
         }
         let start = queues.segment_start(floor);
-        // Popped messages wait for a day at most, which a disk with free space can afford.
-        let moves_popped = pinned.is_short && !planted(Bug::PoppedNeverMoves);
+        // Popped messages wait for a day at most, which a disk with free space can afford. With tiered storage only their copies
+        // wait in the log, and without that limit.
+        let moves_popped = (pinned.is_short || queues.is_tiered()) && !planted(Bug::PoppedNeverMoves);
         let popped = if moves_popped { u64::MAX } else { self.popped_from() };
         let reach = queues.segment_start(pinned.reach.min(store.applied()).min(popped));
         if reach <= start {
@@ -223,8 +226,8 @@ impl MoverParts {
             }))
         };
         let near = start + wanted * segment_bytes;
-        let planned = match plan_until(near, pinned.is_short)? {
-            Plan::NotWorthIt if near < reach => plan_until(reach, pinned.is_short)?,
+        let planned = match plan_until(near, moves_popped)? {
+            Plan::NotWorthIt if near < reach => plan_until(reach, moves_popped)?,
             planned => planned,
         };
         match planned {

@@ -21,7 +21,6 @@ use crate::lite::LiteFeature;
 use crate::pop::PopFeature;
 use crate::request::unsigned;
 use crate::topic::TopicTable;
-use crate::transaction::TransactionTable;
 
 /// A search that finds the first segment pinned is repeated only after so many times as long as it took.
 const SEARCH_REST: u32 = 100;
@@ -33,7 +32,6 @@ const LOSSES_MAX: usize = 1_000;
 const LOGGED_AGAIN: Duration = Duration::from_secs(600);
 
 /// A consumer group and a topic. Open dead letters have [`DEAD_LETTERS_GROUP`] and their dead-letter topic.
-/// Parked transactions have that group and TRANS_CHECK_MAX_TIME_TOPIC.
 pub(crate) type Reader = (String, String);
 
 /// The unread messages of one broker.
@@ -45,7 +43,6 @@ pub(crate) struct Unread {
     offsets: Arc<OffsetTable>,
     lite: Arc<LiteFeature>,
     pop: Arc<PopFeature>,
-    transactions: Arc<TransactionTable>,
     runtime: Runtime,
     /// Until when the first segment counts as pinned without another search.
     pinned_until: Mutex<Option<Instant>>,
@@ -60,7 +57,6 @@ impl Unread {
         groups: &Arc<GroupTable>,
         offsets: &Arc<OffsetTable>,
         (lite, pop): (&Arc<LiteFeature>, &Arc<PopFeature>),
-        transactions: &Arc<TransactionTable>,
         runtime: &Runtime,
     ) -> Self {
         Self {
@@ -70,7 +66,6 @@ impl Unread {
             offsets: Arc::clone(offsets),
             lite: Arc::clone(lite),
             pop: Arc::clone(pop),
-            transactions: Arc::clone(transactions),
             runtime: runtime.clone(),
             pinned_until: Mutex::default(),
             losses: Mutex::default(),
@@ -95,12 +90,6 @@ impl Unread {
     /// Forgets the last search. An operator may ask for a deletion just after the consumers have caught up.
     pub(crate) fn search_anew(&self) {
         *self.pinned_until.lock() = None;
-    }
-
-    /// The position of the first parked transaction or unread copy of a popped message, which no bucket has; `u64::MAX` without any.
-    pub(super) fn first_local_only(&self, log: &dyn LocalQueues) -> u64 {
-        let copies = self.pop.table.first_copies(log).into_iter().map(|(_, position)| position);
-        copies.chain(self.transactions.first_parked_position(log)).min().unwrap_or(u64::MAX)
     }
 
     /// Records and logs the readers that lose messages with the log before this position. A slave's deletion costs them none.
@@ -168,16 +157,16 @@ impl Unread {
             *first = position.min(*first);
         }
         firsts.retain(|(_, name), position| *position < before && !self.outlives_in_bucket(log, name));
-        // Tiered storage takes neither the copies of popped messages nor half messages.
+        if log.is_tiered() {
+            // The copies of popped messages wait there, and move.
+            return firsts;
+        }
         for (name, position) in self.pop.table.first_copies(log) {
             if position < before && self.exists(&name.group) {
                 let first = firsts.entry((name.group.into(), name.topic.into())).or_insert(position);
                 *first = position.min(*first);
             }
         }
-        let parked = self.transactions.first_parked_position(log).filter(|position| *position < before);
-        let reader = (DEAD_LETTERS_GROUP.to_owned(), topic::TRANSACTION_CHECK_MAX_TIME.to_owned());
-        firsts.extend(parked.map(|position| (reader, position)));
         firsts
     }
 
@@ -262,12 +251,7 @@ impl Unread {
 }
 
 fn log_loss((group, name): &Reader) {
-    if name == topic::TRANSACTION_CHECK_MAX_TIME {
-        tracing::warn!(
-            "a disk is nearly full: deleting expired transactions that are parked and undecided. Decide or dismiss the \
-             others with mqadmin resumeCheckHalfMessage, or add disk space"
-        );
-    } else if group == DEAD_LETTERS_GROUP {
+    if group == DEAD_LETTERS_GROUP {
         tracing::warn!(
             "a disk is nearly full: deleting expired dead letters of {name} that are still open. Resend or \
              dismiss the others with mqadmin deadLetters, or add disk space"

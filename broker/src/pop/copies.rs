@@ -171,6 +171,10 @@ mod tests {
         fn segment_start(&self, position: u64) -> u64 {
             position
         }
+
+        fn is_tiered(&self) -> bool {
+            false
+        }
     }
 
     #[test]

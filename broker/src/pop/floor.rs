@@ -91,7 +91,12 @@ impl PopTable {
                 copy.copied().or_else(|| unreadable.filter(|_| offset < min))
             };
             let copied_before = copies.keys().next_back().map_or(min, |last| min.max(last + 1));
-            let moved = waiting().take_while(|(offset, _)| *offset < copied_before);
+            // Tiered storage takes no copies, so an unread one would pin all uploaded segments after it. It waits instead, and moves.
+            let is_only_here =
+                |offset: &u64| queues.is_tiered() && *offset < min && copies.contains_key(offset);
+            let moved =
+                self.open_in(&name, live.as_deref()).take_while(|(offset, _)| *offset < copied_before);
+            let moved = moved.filter(|(offset, last)| is_waiting(last, now_ms) || is_only_here(offset));
             let moved: BTreeMap<_, _> = moved.filter_map(|open| Some((copy_of(open.0)?, open))).collect();
             // A first delivery counts only when the group has left its segment: otherwise a slow group at the start of the log would
             // pin all of its backlog, whatever `cleanFileForciblyEnable` says. An ordered group is here only after a failure.

@@ -72,7 +72,10 @@ impl PopFeature {
         let find = move || {
             let PopperParts { table, store, .. } = &there.parts;
             let retries = table.retries_before(store.queue_positions(), before, usize::MAX, now_ms);
-            there.pause_queues(&retries, needed).map(|()| retries)
+            if needed > 0 {
+                there.pause_queues(&retries, needed)?;
+            }
+            Ok::<_, StoreError>(retries)
         };
         let (mut moving, mut dead) = (BTreeMap::new(), BTreeMap::<_, Vec<Retry>>::new());
         for retry in self.runtime.blocking(find).await? {

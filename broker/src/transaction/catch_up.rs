@@ -127,34 +127,39 @@ impl Reading<'_> {
 
     /// Marks every half message in the queue from `first` on as open, until the log shows its outcome. Returns the offset before
     /// which the table knew them. A replica does not forget those that have expired on its own disk: its leader decides that.
-    fn know_half_messages(&self, first: u64, forgets_expired: bool) -> u64 {
+    fn know_half_messages(&self, first: u64, is_classic: bool) -> u64 {
         let (min, max) = (self.half_queue.min_offset(), self.half_queue.max_offset());
         let seen = self.table.with_halves(|halves| {
             // A power cut took the half messages after this.
             halves.cut(max);
             let seen = halves.next();
             // Half messages that an operator can still resume stay known.
-            if seen == 0 || forgets_expired {
+            if seen == 0 || is_classic {
                 halves.forget_before(if seen == 0 { min.max(first) } else { min });
             }
             halves.arrived(max - 1);
             seen
         });
-        self.park_copied(first);
-        self.table.with_halves(|halves| halves.superseded_before(first));
+        if is_classic {
+            self.park_copied(first);
+            self.table.with_halves(|halves| halves.superseded_before(first));
+        }
         seen
     }
 
-    /// An open half message before Java's offset is not superseded if it has a copy in TRANS_CHECK_MAX_TIME_TOPIC. A slave has saved
-    /// that offset before its own table, or an operator has just resumed the checks.
+    /// Parks the open half messages whose copies in TRANS_CHECK_MAX_TIME_TOPIC are newer than the saved table.
+    ///
+    /// An open half message before Java's offset is not superseded if it has a copy of any age. A slave has saved that offset before
+    /// its own table, or an operator has just resumed the checks.
     fn park_copied(&self, java_first: u64) {
-        let Some(&first) = self.table.open_from(0, 1).first().filter(|first| **first < java_first) else {
+        let Some(&first) = self.table.open_from(0, 1).first() else {
             return;
         };
         let Some(copies) = self.store.find_queue(topic::TRANSACTION_CHECK_MAX_TIME, 0) else { return };
-        let begin = self.position_of(first);
+        let known_until = if first < java_first { 0 } else { self.table.followed() };
+        let begin = self.position_of(first).max(known_until);
         let units = (copies.min_offset()..copies.max_offset()).rev().filter_map(|at| copies.unit(at).ok()?);
-        for unit in units.filter(|unit| unit.is_message()).take_while(|unit| unit.physical_offset > begin) {
+        for unit in units.filter(|unit| unit.is_message()).take_while(|unit| unit.physical_offset >= begin) {
             self.table.follow_copy(unit.physical_offset);
         }
     }

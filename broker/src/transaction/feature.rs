@@ -42,11 +42,12 @@ impl Feature for TransactionFeature {
     /// master's first open one.
     fn waiting_from(&self, queues: &dyn QueuePositions) -> u64 {
         let of_master = self.offsets.get(GROUP, topic::TRANSACTION_HALF, 0).filter(|_| self.is_slave);
-        queues.needed_from(
-            topic::TRANSACTION_HALF,
-            0,
-            self.table.first_needed_from(of_master.map_or(0, unsigned)),
-        )
+        // A slave does not learn that a master of release 0.11.0 has deleted a parked half message, which then never moves.
+        let drops_parked = self.is_slave && self.table.store().is_some_and(|store| store.is_disk_full());
+        let parked_from =
+            if drops_parked { u64::MAX } else { queues.offsets(topic::TRANSACTION_HALF, 0).start };
+        let first = self.table.first_needed(of_master.map_or(0, unsigned), parked_from);
+        queues.needed_from(topic::TRANSACTION_HALF, 0, first)
     }
 
     fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreOrigin) -> Result<(), OperationError> {

@@ -3,7 +3,7 @@
 //!
 //! `life` has the states of a transaction, and `table` changes them as it follows the log. `message` stores a half message in
 //! RMQ_SYS_TRANS_HALF_TOPIC, and `end` ends its transaction for any protocol. `service` checks back with producers, `parking` keeps
-//! the transactions that stay undecided, and `moves` takes the open ones out of retention's way.
+//! the transactions that stay undecided, and `moves` takes them and the open ones out of retention's way.
 
 mod backlog;
 mod catch_up;
@@ -32,6 +32,7 @@ pub(crate) use end::Transactions;
 pub(crate) use feature::TransactionFeature;
 pub(crate) use followers::follow;
 pub(crate) use java::{GIVEN_UP_WITHIN_MS, GROUP as JAVA_GROUP, identity, is_copy};
+pub(crate) use moves::began_ms;
 pub(crate) use named_half::EXACT_ID;
 pub(crate) use op_message::halves as listed_halves;
 pub(crate) use questions::Questions;

@@ -1,9 +1,11 @@
-//! Moves open half messages to the end of the log, and finds them again by the position that their producers know.
+//! Moves undecided half messages to the end of the log, and finds them again by the position that their producers know.
 //!
 //! A move appends a copy to the half queue, and then ends the original as a rollback does, so every release follows it. The copy
 //! bears the identity of its transaction in `preparedTransactionOffset`, which no producer can set.
 //!
-//! Always true: the original ends only behind its copy, and no request ends it in between. If the leader dies in between, the next
+//! A parked transaction is resumed, moved, and parked again. An interrupted move therefore leaves it open, and its checks start again.
+//!
+//! Invariant: the original ends only after its copy, and no request ends it in between. If the leader dies in between, the next
 //! one ends the original.
 
 use std::collections::HashMap;
@@ -15,11 +17,11 @@ use futures_util::future::join_all;
 use protocol::message::{MessageFields, MessageView};
 use protocol::properties as names;
 use protocol::topic::TRANSACTION_HALF;
-use store::{Admission, StoreError};
+use store::{Admission, KeyQuery, PutResult, StoreError};
 
 use super::end::{EndTransaction, Transactions, outcome_of_put};
-use super::named_half;
 use super::table::Outcome;
+use super::{java, named_half};
 use crate::error::BrokerError;
 use crate::log::{on_appended, outcome_of};
 use crate::request::{signed, unsigned};
@@ -39,7 +41,7 @@ pub(super) struct Copies {
     kept_from: u64,
 }
 
-/// Some open half messages, in the order of their queue.
+/// Some undecided half messages, in the order of their queue.
 #[derive(Debug, Default)]
 struct Batch {
     records: Vec<Bytes>,
@@ -62,19 +64,21 @@ fn identity_of(half: &MessageView<'_>) -> i64 {
 }
 
 /// When a transaction began. Otherwise each move would put off its checks.
-pub(super) fn began_ms(half: &MessageView<'_>) -> i64 {
+pub(crate) fn began_ms(half: &MessageView<'_>) -> i64 {
     let is_copy = half.prepared_transaction_offset != 0;
     if is_copy { half.born_timestamp.min(half.store_timestamp) } else { half.store_timestamp }
 }
 
 impl Transactions {
-    /// Calls `found` with the position and the size of each open half message before a position.
+    /// Calls `found` with the position of each undecided half message before a position, and the bytes that its move writes.
     pub(crate) fn each_before(&self, before: u64, found: &mut dyn FnMut(u64, u32)) -> Result<(), StoreError> {
         let Some(queue) = self.writer.store.find_queue(TRANSACTION_HALF, 0) else { return Ok(()) };
         let mut next = queue.min_offset();
-        while let Some(&offset) = self.table.open_from(next, 1).first() {
+        while let Some(&offset) = self.table.undecided_from(next, 1).first() {
             match queue.unit(offset)?.filter(|unit| unit.is_message()) {
                 Some(unit) if unit.physical_offset >= before => break,
+                // A parked one is also copied to TRANS_CHECK_MAX_TIME_TOPIC.
+                Some(unit) if self.table.is_parked(offset) => found(unit.physical_offset, 2 * unit.bytes),
                 Some(unit) => found(unit.physical_offset, unit.bytes),
                 None => {}
             }
@@ -83,7 +87,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Moves the open half messages before a position of the log.
+    /// Moves the undecided half messages before a position of the log.
     pub(crate) async fn move_before(self: &Arc<Self>, before: u64) -> Result<(), BrokerError> {
         let mut from = self.writer.store.min_offset(TRANSACTION_HALF, 0);
         loop {
@@ -94,7 +98,7 @@ impl Transactions {
             let moved = join_all(records.iter().map(|record| self.move_one(record))).await;
             moved.into_iter().collect::<Result<(), _>>()?;
             if !lost.is_empty() {
-                tracing::error!(offsets = ?lost, "giving up open transactions whose half messages are corrupt or missing");
+                tracing::error!(offsets = ?lost, "giving up undecided transactions whose half messages are corrupt or missing");
                 lost.into_iter().try_for_each(|offset| self.discard(offset))?;
             }
             from = next;
@@ -104,7 +108,7 @@ impl Transactions {
     fn read_batch(&self, from: u64, before: u64) -> Result<Batch, BrokerError> {
         let store = &self.writer.store;
         let (mut batch, mut bytes) = (Batch::default(), 0);
-        for offset in self.table.open_from(from, BATCH) {
+        for offset in self.table.undecided_from(from, BATCH) {
             let position = store.queue_positions().needed_from(TRANSACTION_HALF, 0, offset);
             if position >= before || bytes >= BATCH_BYTES {
                 break;
@@ -130,11 +134,16 @@ impl Transactions {
     async fn move_one(&self, record: &[u8]) -> Result<(), BrokerError> {
         let half = MessageView::parse(record)?;
         let offset = half.queue_offset;
+        if self.writer.purges.covers(record) {
+            return self.discard(offset);
+        }
+        let is_parked = self.table.is_parked(offset);
+        if is_parked {
+            // A leader of release 0.11.0 completes an interrupted move only if the original is open.
+            self.resume(offset).await?;
+        }
         if !self.table.begin_move(offset) {
             return Ok(());
-        }
-        if self.writer.purges.covers(record) {
-            return self.end_original(offset);
         }
         let properties = half.all_properties();
         let copy = MessageFields {
@@ -143,12 +152,25 @@ impl Transactions {
         };
         let stored = outcome_of(|done| self.writer.append_as(Admission::Move, &copy, false, done)).await;
         let (outcome, answer) = match stored {
+            Ok(put) if is_parked => return self.finish_parked_move(&half, &put).await,
             Ok(_) => return self.end_original(offset),
             Err(BrokerError::Log(error)) => outcome_of_put(Err(error)),
             Err(error) => (Outcome::Refused, Err(error)),
         };
         self.table.end(offset, outcome, &answer);
         answer
+    }
+
+    /// Parks the copy of a half message, and then ends the original, which keeps its segment until then.
+    async fn finish_parked_move(&self, half: &MessageView<'_>, copy: &PutResult) -> Result<(), BrokerError> {
+        // No check or request may end the copy before the original has ended: after a crash, the original could be committed too.
+        if !self.table.begin_move(copy.queue_offset) {
+            return self.end_original(half.queue_offset);
+        }
+        let parked = self.park_copy(half, copy).await;
+        let ended = self.end_original(half.queue_offset);
+        self.table.end(copy.queue_offset, Outcome::Refused, &Ok(()));
+        parked.and(ended)
     }
 
     /// Ends a half message that has a copy in the log, or needs none. The caller has begun its move.
@@ -165,7 +187,7 @@ impl Transactions {
         appended
     }
 
-    /// Completes a move of this open half message that was interrupted.
+    /// Completes a move of this undecided half message that was interrupted.
     pub(super) fn end_if_copied(&self, half: &MessageView<'_>) -> Result<(), BrokerError> {
         let offset = half.queue_offset;
         let is_copied = self.may_have_moved(half.physical_offset)
@@ -204,6 +226,23 @@ impl Transactions {
             && copy.property(names::PRODUCER_GROUP) == Some(header.producer_group.as_str())
             && named_half::matches(&request.received.command, header, &copy);
         Ok(is_meant.then_some((record, offset)))
+    }
+
+    /// The offset of the newest moved half message of a transaction, given any earlier record of it. Needs the index of keys.
+    pub(super) fn offset_after_moves(&self, record: &MessageView<'_>) -> Result<Option<u64>, BrokerError> {
+        let Some(key) = record.property(names::UNIQ_KEY) else { return Ok(None) };
+        let query = KeyQuery { topic: TRANSACTION_HALF, key, count_max: 64, begin: 0, end: i64::MAX };
+        let mut newest = None;
+        for found in self.writer.store.query(&query)?.messages {
+            let found = self.writer.store.with_place(found)?;
+            let half = MessageView::parse(&found)?;
+            let is_later_copy =
+                half.prepared_transaction_offset != 0 && half.physical_offset > record.physical_offset;
+            if is_later_copy && java::identity(&half) == java::identity(record) {
+                newest = newest.max(Some(half.queue_offset));
+            }
+        }
+        Ok(newest)
     }
 
     fn offset_of_copy(&self, identity: i64) -> Result<Option<u64>, StoreError> {

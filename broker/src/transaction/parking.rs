@@ -1,5 +1,5 @@
 //! Parks the transactions that have had all their checks. A parked transaction is undecided: its sender or an operator can still end
-//! it, and retention treats its half message as unread (docs/adr/0098).
+//! it, and its half message moves forward in the log like that of an open one (docs/adr/0098).
 //!
 //! Always true: the checks end only after the log has a copy in TRANS_CHECK_MAX_TIME_TOPIC. That copy has the position of its half
 //! message in `preparedTransactionOffset`, unless RocketMQ wrote it.
@@ -12,13 +12,13 @@ use protocol::body::TopicConfig;
 use protocol::message::{MessageFields, MessageView};
 use protocol::perm;
 use protocol::topic::{TRANSACTION_CHECK_MAX_TIME, TRANSACTION_HALF};
-use store::LocalQueues;
+use store::{Admission, PutResult};
 
 use super::end::Transactions;
 use super::java::is_copy;
 use super::table::{TransactionChange, TransactionTable};
 use crate::error::BrokerError;
-use crate::log::{LogError, on_appended, stamp_now};
+use crate::log::{LogError, OnAppended, change, on_appended, outcome_of, stamp_now};
 use crate::request::{signed, unsigned};
 use crate::topic::TopicChange;
 
@@ -62,12 +62,7 @@ impl Parking {
             if outcome.is_ok() { copied.stored.push(offset) } else { copied.refused.push(offset) }
         });
         let half = MessageView::parse(record)?;
-        let properties = half.all_properties();
-        let copy = MessageFields {
-            prepared_transaction_offset: signed(half.physical_offset),
-            ..transactions.writer.copy_of(&half, &properties, TRANSACTION_CHECK_MAX_TIME, 0)
-        };
-        transactions.writer.append_message(&copy, false, done)
+        transactions.append_parked(Admission::Send, &half, half.physical_offset, done)
     }
 
     fn create_topic(&self) {
@@ -103,7 +98,7 @@ impl Parking {
         refused
     }
 
-    /// Ends some parked transactions of deleted topics. No check finds them, so they would keep the log from expiring.
+    /// Ends some parked transactions of deleted topics. No check finds them, so they would stay listed.
     pub(super) fn discard_purged(&mut self) -> Result<(), BrokerError> {
         let Transactions { table, writer, .. } = &*self.transactions;
         let purges = writer.purges.count();
@@ -124,7 +119,50 @@ impl Parking {
     }
 }
 
+impl Transactions {
+    /// Resumes the checks of a parked transaction.
+    pub(super) async fn resume(&self, half: u64) -> Result<(), BrokerError> {
+        change(&*self.writer.log, &[TransactionChange::Resume { half }.into()]).await?;
+        self.table.current().resumed.push(half);
+        self.table.activity.note();
+        Ok(())
+    }
+
+    /// Parks the copy that a move of this half message has stored.
+    pub(super) async fn park_copy(
+        &self,
+        half: &MessageView<'_>,
+        copy: &PutResult,
+    ) -> Result<(), BrokerError> {
+        let position = copy.physical_offsets[0];
+        outcome_of(|done| self.append_parked(Admission::Move, half, position, done)).await?;
+        let give_up = TransactionChange::GiveUp { halves: vec![copy.queue_offset] };
+        Ok(change(&*self.writer.log, &[give_up.into()]).await?)
+    }
+
+    /// Appends the record in TRANS_CHECK_MAX_TIME_TOPIC for the half message at `position`.
+    fn append_parked(
+        &self,
+        admission: Admission,
+        half: &MessageView<'_>,
+        position: u64,
+        done: OnAppended,
+    ) -> Result<(), BrokerError> {
+        let properties = half.all_properties();
+        let record = MessageFields {
+            prepared_transaction_offset: signed(position),
+            ..self.writer.copy_of(half, &properties, TRANSACTION_CHECK_MAX_TIME, 0)
+        };
+        self.writer.append_as(admission, &record, false, done)
+    }
+}
+
 impl TransactionTable {
+    /// Whether the checks of this half message have ended without an outcome.
+    pub(super) fn is_parked(&self, offset: u64) -> bool {
+        self.current().halves.is_parked(offset)
+    }
+
     /// The number of parked transactions, and the half message of the last one.
     pub(crate) fn parked(&self) -> Option<(u64, u64)> {
         let halves = &self.current().halves;
@@ -138,17 +176,11 @@ impl TransactionTable {
 
     /// The first open or parked half messages from `offset` on.
     pub(crate) fn undecided_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
-        let mut halves = [self.open_from(offset, count_max), self.parked_from(offset, count_max)].concat();
+        let all = &self.current().halves;
+        let mut halves = [all.open_from(offset, count_max), all.parked_from(offset, count_max)].concat();
         halves.sort_unstable();
         halves.truncate(count_max);
         halves
-    }
-
-    /// The position of the first parked half message that the log still has.
-    pub(crate) fn first_parked_position(&self, log: &dyn LocalQueues) -> Option<u64> {
-        self.parked()?;
-        let min = self.store()?.min_offset(TRANSACTION_HALF, 0);
-        Some(log.position_from(TRANSACTION_HALF, 0, *self.parked_from(min, 1).first()?))
     }
 
     /// The half message of a copy in TRANS_CHECK_MAX_TIME_TOPIC, unless it is deleted or RocketMQ has ended it.

@@ -14,9 +14,8 @@ use super::end::{Decision, EndTransaction, Transactions};
 use super::kept_checks::Offer;
 use super::questions::Questions;
 use super::stand_ins::Heard;
-use super::table::TransactionChange;
 use crate::error::BrokerError;
-use crate::log::{LogError, change, outcome_of};
+use crate::log::{LogError, outcome_of};
 use crate::message::{ClientHash, Origin};
 use crate::request::{
     Access, Answer, DOWNLOADS_MAX, Reply, Request, Row, Run, header_fields, signed, success, unsigned,
@@ -145,6 +144,16 @@ async fn resume(questions: Arc<Questions>, request: Request) -> Answer {
             });
         }
     };
+    let half = match half {
+        Some(half) if transactions.table.is_undecided(half) => Some(half),
+        // It may have moved, and a new half message would double the transaction.
+        ended_or_deleted => {
+            let (there, named) = (Arc::clone(transactions), record.clone());
+            let search = move || there.offset_after_moves(&MessageView::parse(&named)?);
+            let moved = transactions.workers.run(request.caller.number(), 0, search).await;
+            moved.map_err(|_| LogError::Busy)??.or(ended_or_deleted)
+        }
+    };
     let Some(half) = half else {
         write_again(transactions, &message).await?;
         return Ok(success());
@@ -152,9 +161,7 @@ async fn resume(questions: Arc<Questions>, request: Request) -> Answer {
     if !transactions.table.is_undecided(half) {
         return Err(BrokerError::TransactionWrong { what: "this transaction has ended" });
     }
-    change(&*transactions.writer.log, &[TransactionChange::Resume { half }.into()]).await?;
-    transactions.table.current().resumed.push(half);
-    transactions.table.activity.note();
+    transactions.resume(half).await?;
     Ok(success())
 }
 

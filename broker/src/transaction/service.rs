@@ -271,9 +271,10 @@ impl Checks {
         let transactions = &self.transactions;
         let (store, now_ms) = (&transactions.writer.store, transactions.writer.runtime.unix_ms());
         let mut looked_at = 0;
-        let open = transactions.table.open_from(self.looked_until, READ_MAX);
+        // A parked one is read too, because a crash may have interrupted its move.
+        let undecided = transactions.table.undecided_from(self.looked_until, READ_MAX);
         let will_read = |next: &&[u64]| store.will_read(topic::TRANSACTION_HALF, 0, next.iter().copied());
-        for &half in open.chunks(AHEAD_REQUESTS).inspect(will_read).flatten() {
+        for &half in undecided.chunks(AHEAD_REQUESTS).inspect(will_read).flatten() {
             looked_at += 1;
             let Some(record) = store.message_in_queue(topic::TRANSACTION_HALF, 0, half)? else {
                 self.looked_until = half + 1;
@@ -286,7 +287,9 @@ impl Checks {
                 return Ok(0);
             }
             let wait = time_left(age_ms, immunity(&message, config));
-            self.rounds.add(Due { half, asked: asked_by_java(&message) }, not_before.max(now + wait));
+            if transactions.table.is_open(half) {
+                self.rounds.add(Due { half, asked: asked_by_java(&message) }, not_before.max(now + wait));
+            }
             self.looked_until = half + 1;
         }
         Ok(looked_at)

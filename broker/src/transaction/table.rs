@@ -263,17 +263,19 @@ impl TransactionTable {
         self.lives.lock().halves.open_from(offset, count_max)
     }
 
-    /// The first half message from `offset` on that is open, in its grace period, or not known yet.
-    pub(super) fn first_needed_from(&self, offset: u64) -> u64 {
+    /// The first half message that the log must keep. That is one from `offset` on that is open, in its grace period or not known
+    /// yet, or one from `parked_from` on that is parked.
+    pub(super) fn first_needed(&self, offset: u64, parked_from: u64) -> u64 {
         let lives = self.current();
         let first = lives.first_revocable_or(offset, lives.halves.open_from(offset, 1).pop());
-        first.unwrap_or_else(|| lives.halves.next().max(offset))
+        let first = first.unwrap_or_else(|| lives.halves.next().max(offset));
+        lives.halves.parked_from(parked_from, 1).pop().map_or(first, |parked| parked.min(first))
     }
 
-    /// Like `begin`, for a half message that moves or is discarded; false unless it is open or parked, and no outcome is on its way.
+    /// Like `begin`, for a half message that moves or is discarded; false if it has an outcome, or one is in flight.
     pub(super) fn begin_move(&self, offset: u64) -> bool {
         let mut lives = self.lives.lock();
-        let is_free = matches!(lives.of(offset), Life::Open(_) | Life::Parked);
+        let is_free = matches!(lives.of(offset), Life::Unseen | Life::Open(_) | Life::Parked);
         if is_free {
             lives.begin_ending(offset, Requests::default());
         }

@@ -14,7 +14,7 @@ use store::{KeyQuery, MessageStore, PinnedSegments};
 use crate::lite_groups as lite;
 use crate::popping::{ANY, Ask, Popped, acknowledge, bodies, hide, pop, popped, request};
 use crate::simulated::World;
-use crate::support::{Client, Matchmaker, Sent, send_request, start, stop, until};
+use crate::support::{Client, Matchmaker, Sent, producer, send_request, start, stop, until};
 use crate::timers::{recall, send_due};
 use crate::transactions::{COMMIT, ROLLBACK, end, send_half};
 use crate::trio::Trio;
@@ -446,6 +446,18 @@ async fn an_index_rebuild_that_meets_a_full_disk_continues_when_there_is_space()
     stop(broker).await;
 }
 
+/// A disk with the log of this store up to a position in its second segment, as a crash leaves it.
+fn world_with_log_before(store: &MessageStore, position: u64) -> World {
+    let world = World::new();
+    world.disk.create_dir_all("/store/config".as_ref()).expect("a root directory");
+    let segments = Segments::open(world.disk.clone(), "/store/commitlog".into(), SEGMENT).expect("a log");
+    for (from, to) in [(0, SEGMENT), (SEGMENT, position)] {
+        let bytes = store.read_log(from, (to - from) as usize).expect("readable");
+        segments.write_at(from, &[IoSlice::new(&bytes)]).expect("written");
+    }
+    world
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_transaction_ends_once_after_a_crash_between_the_two_steps_of_its_move() {
     let keys = [&KEYS[..], &[KEPT]].concat();
@@ -456,13 +468,7 @@ async fn a_transaction_ends_once_after_a_crash_between_the_two_steps_of_its_move
     store.move_waiting_before(SEGMENT);
     pass(1).await;
     let ended_at = store.queue_positions().needed_from(topic::TRANSACTION_OP_HALF, 0, 0);
-    let world = World::new();
-    world.disk.create_dir_all("/store/config".as_ref()).expect("a root directory");
-    let segments = Segments::open(world.disk.clone(), "/store/commitlog".into(), SEGMENT).expect("a log");
-    for (from, to) in [(0, SEGMENT), (SEGMENT, ended_at)] {
-        let bytes = store.read_log(from, (to - from) as usize).expect("readable");
-        segments.write_at(from, &[IoSlice::new(&bytes)]).expect("written");
-    }
+    let world = world_with_log_before(store, ended_at);
     stop(broker).await;
     let broker = world.start(&keys).await;
     let client = world.client();
@@ -472,6 +478,47 @@ async fn a_transaction_ends_once_after_a_crash_between_the_two_steps_of_its_move
     assert_eq!(end(&client, &half, COMMIT).await, 0);
     assert_eq!(all(&client, "Paid").await, ["plain", "half"]);
     assert_eq!(broker.parts().transaction_table.open(), 0);
+    stop(broker).await;
+}
+
+/// The numbers of open and of parked transactions.
+async fn undecided(broker: &Broker, client: &Client) -> (u64, i64) {
+    let response = client.call(RemotingCommand::request(RequestCode::GetDiagnostics)).await;
+    let diagnostics: diagnostics::Diagnostics = serde_json::from_slice(&response.body).expect("diagnostics");
+    let parked = diagnostics.messages.expect("a master reports them").expired_transactions;
+    (broker.parts().transaction_table.open(), parked.map_or(0, |parked| parked.count))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_parked_transaction_ends_once_after_a_crash_at_any_step_of_its_move() {
+    let keys = [&KEYS[..], &[KEPT]].concat();
+    let (_world, broker, client) =
+        World::serving(&[&keys[..], &[("transactionCheckMax", "1")]].concat()).await;
+    let store = &broker.parts().store;
+    client.heartbeat(&producer("p", "PG")).await;
+    let half = send_half(&client, "Paid", 0, "half", "").await;
+    pass(120).await;
+    assert_eq!(undecided(&broker, &client).await, (0, 1));
+    fill(&client, store, 1).await;
+    store.move_waiting_before(SEGMENT);
+    pass(1).await;
+    let position = |topic, offset| store.queue_positions().needed_from(topic, 0, offset);
+    for (crashed_at, expected) in [
+        (position(topic::TRANSACTION_HALF, 1), (0, 1)),
+        (position(topic::TRANSACTION_CHECK_MAX_TIME, 1), (1, 0)),
+        (position(topic::TRANSACTION_OP_HALF, 0), (0, 1)),
+        (store.commit_log_max(), (0, 1)),
+    ] {
+        let world = world_with_log_before(store, crashed_at);
+        let (broker, client) = (world.start(&keys).await, world.client());
+        pass(1).await;
+        assert_eq!(undecided(&broker, &client).await, expected, "at {crashed_at}");
+        client.send("Paid", 0, "plain", "").await;
+        assert_eq!(end(&client, &half, COMMIT).await, 0);
+        assert_eq!(all(&client, "Paid").await, ["plain", "half"]);
+        assert_eq!(undecided(&broker, &client).await, (0, 0));
+        stop(broker).await;
+    }
     stop(broker).await;
 }
 

@@ -10,9 +10,6 @@ pub trait UnreadMessages: Send + Sync + 'static {
     /// A position in the first segment with such a message; `u64::MAX` without any, and 0 while that is not known.
     fn first_position(&self, log: &dyn LocalQueues) -> u64;
 
-    /// The position of the first such message that tiered storage does not take; `u64::MAX` without any, and 0 while that is not known.
-    fn first_local_only(&self, log: &dyn LocalQueues) -> u64;
-
     /// Reports that the log before this position is about to be deleted for a crowded disk, with its unread messages.
     fn will_delete(&self, log: &dyn LocalQueues, before: u64);
 }
@@ -28,7 +25,4 @@ pub trait LocalQueues: QueuePositions {
 
     /// A snapshot of the light queues.
     fn light_queues(&self) -> LightEnds;
-
-    /// Whether segments are deleted only after their upload to tiered storage.
-    fn is_tiered(&self) -> bool;
 }

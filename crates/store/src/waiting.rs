@@ -31,6 +31,9 @@ pub trait QueuePositions {
 
     /// Where the segment with this position begins.
     fn segment_start(&self, position: u64) -> u64;
+
+    /// Whether segments are deleted only after their upload to tiered storage.
+    fn is_tiered(&self) -> bool;
 }
 
 /// Segments that retention wants to delete, and that waiting messages pin.

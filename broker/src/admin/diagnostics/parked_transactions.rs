@@ -11,7 +11,7 @@ use super::retries;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::signed;
-use crate::transaction::is_copy;
+use crate::transaction::{began_ms, is_copy};
 
 /// The most half messages that are read for one response, and their bytes.
 const LISTED_MAX: usize = 256;
@@ -22,7 +22,10 @@ pub(super) fn summary(parts: &BrokerParts, reader: &mut Reader<'_>, now_ms: i64)
     let Some((count, latest)) = parts.transaction_table.parked() else {
         return of_rocketmq(parts, reader, now_ms);
     };
-    let latest = reader.read((TRANSACTION_HALF, 0, signed(latest)), |half| retries::latest(half, now_ms));
+    let latest = reader.read((TRANSACTION_HALF, 0, signed(latest)), |half| Parked {
+        latest_ago_ms: now_ms - began_ms(half),
+        ..retries::latest(half, now_ms)
+    });
     Some(Parked { count: signed(count), is_undecided: true, ..latest.unwrap_or_default() })
 }
 
@@ -48,7 +51,7 @@ pub(in crate::admin) fn list(parts: &BrokerParts, from: u64) -> Result<ParkedTra
             producer_group: half.property(properties::PRODUCER_GROUP).unwrap_or_default().to_owned(),
             offset_id: half.offset_message_id().text(),
             queue_offset,
-            age_ms: now_ms - half.store_timestamp,
+            age_ms: now_ms - began_ms(&half),
         });
         bytes += record.len();
         if bytes >= LISTED_BYTES_MAX {

@@ -257,7 +257,13 @@ impl Maintenance {
             is_in_first: state.written() <= state.segments.start() + segment_bytes,
         };
         if disk.is_scarce() {
-            let topics = [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF, topic::POP_COPIES];
+            let topics = [
+                topic::SCHEDULE,
+                topic::TIMER,
+                topic::TRANSACTION_HALF,
+                topic::TRANSACTION_CHECK_MAX_TIME,
+                topic::POP_COPIES,
+            ];
             let queues = topics.iter().flat_map(|name| state.queues.of_topic(name));
             let stored: u64 = queues.map(|queue| estimated_bytes(&queue)).sum();
             let after_floor = state.written().saturating_sub(state.last_floor.load(Relaxed));

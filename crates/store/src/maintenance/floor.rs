@@ -59,25 +59,16 @@ impl StoreState {
         }
     }
 
-    /// Tiered storage has all that is still needed of the segments before this position; 0 without it. It may read the disk.
+    /// Tiered storage has all that is still needed of the segments before this position; 0 without it.
     pub(crate) fn uploaded_before(&self) -> u64 {
-        if let Some(unread) = self.hooks.unread.as_ref().filter(|_| self.is_tiered()) {
-            self.local_only_from.store(unread.first_local_only(self), Relaxed);
-        }
-        self.last_uploaded_before()
-    }
-
-    /// Like [`Self::uploaded_before`], but it goes by the last search for messages that only this disk has.
-    fn last_uploaded_before(&self) -> u64 {
         let keep_from = self.hooks.remote.as_ref().map(|remote| remote.keep_from());
         let end = keep_from.filter(|from| *from != u64::MAX).unwrap_or(0);
-        let needed_from = self.local_only_from.load(Relaxed).min(self.slaves_need_from.load(Relaxed));
-        self.segments.segment_start(end.min(needed_from))
+        self.segments.segment_start(end.min(self.slaves_need_from.load(Relaxed)))
     }
 
     /// The bytes of the segments that stay only while the disk is not crowded.
     pub(crate) fn dispensable_bytes(&self) -> u64 {
-        let end = self.spared_before.load(Relaxed).max(self.last_uploaded_before());
+        let end = self.spared_before.load(Relaxed).max(self.uploaded_before());
         end.saturating_sub(self.segments.start())
     }
 
@@ -101,9 +92,7 @@ impl StoreState {
         let wanted = decide(config, *view).delete_before;
         let floor = wanted.map_or(u64::MAX, |_| self.waiting_from());
         self.pinned_before.store(wanted.filter(|before| floor < *before).unwrap_or(0), Relaxed);
-        // A transaction may have been parked just before the floor was read.
-        let uploaded_before = view.uploaded_before.min(self.uploaded_before());
-        decide(config, RetentionView { keep_from: view.keep_from.min(floor), uploaded_before, ..*view })
+        decide(config, RetentionView { keep_from: view.keep_from.min(floor), ..*view })
     }
 
     /// Whether a queue has messages from this offset on that have left this disk, and are in tiered storage.
@@ -126,10 +115,6 @@ impl LocalQueues for StoreState {
 
     fn light_queues(&self) -> LightEnds {
         self.light.frozen()
-    }
-
-    fn is_tiered(&self) -> bool {
-        self.hooks.remote.as_ref().is_some_and(|remote| remote.keep_from() != u64::MAX)
     }
 
     fn position_from(&self, topic: &str, queue_id: u32, queue_offset: u64) -> u64 {
@@ -176,6 +161,10 @@ impl QueuePositions for StoreState {
 
     fn segment_start(&self, position: u64) -> u64 {
         self.segments.segment_start(position)
+    }
+
+    fn is_tiered(&self) -> bool {
+        self.hooks.remote.as_ref().is_some_and(|remote| remote.keep_from() != u64::MAX)
     }
 }
 

@@ -80,8 +80,6 @@ pub(crate) struct StoreState {
     pub(crate) retention_reach: AtomicU64,
     /// The end of the expired segments while they may stay for unread messages; 0 while none may.
     pub(crate) spared_before: AtomicU64,
-    /// The first unread message that tiered storage does not take, as of the last search.
-    pub(crate) local_only_from: AtomicU64,
     /// A slave may still have to copy the log from here on. It cannot fetch that from tiered storage.
     pub(crate) slaves_need_from: AtomicU64,
     /// Whether unread messages expire soon, on a disk that will soon need their space.
@@ -160,7 +158,6 @@ impl StoreState {
             pinned_before: AtomicU64::new(0),
             retention_reach: AtomicU64::new(0),
             spared_before: AtomicU64::new(0),
-            local_only_from: AtomicU64::new(u64::MAX),
             slaves_need_from: AtomicU64::new(u64::MAX),
             is_unread_at_risk: AtomicBool::new(false),
             check_at: AtomicU64::new(u64::MAX),

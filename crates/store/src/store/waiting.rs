@@ -73,7 +73,7 @@ impl MessageStore {
         self.state.crowded.get_or_init(|| OnCrowded(Box::new(crowded)));
     }
 
-    /// Tiered storage has all that is still needed of the segments before this position; 0 without it. It may read the disk.
+    /// Tiered storage has all that is still needed of the segments before this position; 0 without it.
     pub fn uploaded_before(&self) -> u64 {
         self.state.uploaded_before()
     }

@@ -40,10 +40,8 @@ async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, 
         // A replica that is behind may have missed a longer `fileReservedTime`. Full disks can keep all replicas from catching up.
         let expired_before =
             if is_current || pressure.usage.is_short() { store.expired_before(limit) } else { 0 };
-        // A transaction may be parked or resumed while the floor is read.
         let uploaded_before = store.uploaded_before();
         let keep_from = store.applied().min(store.waiting_from()).min(store.not_uploaded_from());
-        let uploaded_before = uploaded_before.min(store.uploaded_before());
         Ok::<_, OperationError>((pressure, expired_before, uploaded_before, keep_from))
     };
     let (pressure, expired_before, uploaded_before, keep_from) = replica.runtime.blocking(measure).await?;

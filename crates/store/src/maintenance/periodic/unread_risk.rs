@@ -7,7 +7,7 @@ use super::pressure::time_of;
 use crate::maintenance::disk_usage::DiskUsage;
 use crate::maintenance::retention::RetentionConfig;
 use crate::state::StoreState;
-use crate::unread::LocalQueues;
+use crate::waiting::QueuePositions;
 
 /// A message expires soon in the last part (1/3) of its retention.
 const LAST_PART: i64 = 3;

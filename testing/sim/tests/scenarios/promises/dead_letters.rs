@@ -4,18 +4,20 @@ use protocol::body::SubscriptionGroupConfig;
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
 
+use super::full_disk::{TIERED, has_first_object};
 use crate::stage::*;
 
 everywhere!(
     a_dead_letter_that_has_outlived_its_original_is_resent_to_its_group_alone,
     a_resent_dead_letter_that_fails_again_can_be_resent_again,
     a_resent_dead_letter_stays_until_its_group_reads_it,
+    a_resent_dead_letter_stops_no_send_with_tiered_storage,
 );
 
 const AUDIT: &str = "audit";
 
-/// Has these messages become dead letters of the consumer's group, and lets retention delete the originals.
-async fn outlive_originals(site: &Site, consumer: Consumer, bodies: &str) {
+/// Has these messages become dead letters of the consumer's group. Returns a position between the originals and the dead letters.
+async fn dead_letter(site: &Site, consumer: Consumer, bodies: &str) -> u64 {
     site.consume(consumer).await.stop().await;
     site.send(bodies).await;
     let originals = site.finish_segment().await;
@@ -23,6 +25,12 @@ async fn outlive_originals(site: &Site, consumer: Consumer, bodies: &str) {
     site.expect(BILLING, bodies).await;
     site.expect_nothing_for(BILLING, 30).await;
     running.stop().await;
+    originals
+}
+
+/// Like [`dead_letter`], and lets retention delete the originals.
+async fn outlive_originals(site: &Site, consumer: Consumer, bodies: &str) {
+    let originals = dead_letter(site, consumer, bodies).await;
     let letters = site.expire().await;
     site.expect_deleted(originals).await;
     site.expect_kept(letters).await;
@@ -107,11 +115,8 @@ async fn a_resent_dead_letter_that_fails_again_can_be_resent_again(cell: Cell) {
     site.expect_nothing_for(BILLING, 90).await;
 }
 
-async fn a_resent_dead_letter_stays_until_its_group_reads_it(cell: Cell) {
-    let site = cell.start().await;
-    let broken = Consumer { retries: Some(0), listener: |_, _| Reply::RetrySoon, ..Consumer::ALL };
-    outlive_originals(&site, broken, "poison").await;
-    assert_eq!(resend(&site, 0).await, ResponseCode::Success);
+/// Closes the first dead letter of `billing`, as the tools do after a resend.
+async fn close_first(site: &Site) {
     site.create_group(SubscriptionGroupConfig::new(topic::DEAD_LETTERS_GROUP)).await;
     let close = RemotingCommand::request(RequestCode::UpdateConsumerOffset)
         .with_ext("consumerGroup", topic::DEAD_LETTERS_GROUP)
@@ -120,7 +125,34 @@ async fn a_resent_dead_letter_stays_until_its_group_reads_it(cell: Cell) {
         .with_ext("commitOffset", "1");
     site.ask(close).await;
     pass(SAVED).await;
+}
+
+async fn a_resent_dead_letter_stays_until_its_group_reads_it(cell: Cell) {
+    let site = cell.start().await;
+    let broken = Consumer { retries: Some(0), listener: |_, _| Reply::RetrySoon, ..Consumer::ALL };
+    outlive_originals(&site, broken, "poison").await;
+    assert_eq!(resend(&site, 0).await, ResponseCode::Success);
+    close_first(&site).await;
     site.expire().await;
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, "poison").await;
+}
+
+async fn a_resent_dead_letter_stops_no_send_with_tiered_storage(cell: Cell) {
+    let site = cell.start_with(&TIERED).await;
+    let broken = Consumer { retries: Some(0), listener: |_, _| Reply::RetrySoon, ..Consumer::ALL };
+    dead_letter(&site, broken, "poison").await;
+    site.fill_disks(80).await;
+    site.skip_in_steps(80).await;
+    until("the original has left the bucket", async || !has_first_object(&site).await).await;
+    assert_eq!(resend(&site, 0).await, ResponseCode::Success);
+    close_first(&site).await;
+    let position = site.finish_segment().await;
+    // The group reads nothing for longer than a retry waits.
+    pass(120).await;
+    site.fill_disks(90).await;
+    site.expect_deleted(position).await;
+    until("sends are accepted", async || site.takes_messages(FIRST).await).await;
     site.consume(Consumer::ALL).await;
     site.expect(BILLING, "poison").await;
 }

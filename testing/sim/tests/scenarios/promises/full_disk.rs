@@ -35,12 +35,11 @@ everywhere!(
     retention_deletes_no_waiting_message,
     a_topic_that_tiered_storage_keeps_holds_no_segment,
     a_full_disk_gives_up_uploaded_segments_and_no_message_expires_earlier,
-    a_full_disk_keeps_the_uploaded_segment_of_a_parked_transaction,
     a_crowded_disk_leaves_no_copy_behind_that_was_away_for_a_moment,
     the_bucket_keeps_no_unread_message_for_which_the_disk_has_no_space,
 );
 
-const TIERED: [(&str, &str); 3] = [
+pub(super) const TIERED: [(&str, &str); 3] = [
     ("messageStorePlugIn", "org.apache.rocketmq.tieredstore.TieredMessageStore"),
     ("objectStoreEndpoint", "memory"),
     ("tieredStoreDeleteFileInterval", "10000"),
@@ -348,7 +347,7 @@ async fn a_topic_that_tiered_storage_keeps_holds_no_segment(cell: Cell) {
 }
 
 /// Whether the bucket still has the first segment.
-async fn has_first_object(site: &Site) -> bool {
+pub(super) async fn has_first_object(site: &Site) -> bool {
     site.diagnostics().await.tiered.expect("a bucket").uploaded_from == 0
 }
 
@@ -369,24 +368,6 @@ async fn a_full_disk_gives_up_uploaded_segments_and_no_message_expires_earlier(c
     site.expect(BILLING, "unread-1 unread-2").await;
     until("the object has expired", async || !has_first_object(&site).await).await;
     assert_eq!(site.diagnostics().await.disk.lost_by, []);
-}
-
-async fn a_full_disk_keeps_the_uploaded_segment_of_a_parked_transaction(cell: Cell) {
-    let site = cell.start_with(&[&TIERED[..], &[("transactionCheckInterval", "2000")]].concat()).await;
-    let before = site.finish_segment().await;
-    let shop = site.transactional(Decision::Unknown).await;
-    let half = site.begin(&shop, "half").await;
-    let is_parked =
-        async || site.diagnostics().await.messages.is_some_and(|all| all.expired_transactions.is_some());
-    until("it is parked", is_parked).await;
-    let position = site.finish_segment().await;
-    site.fill_disks(88).await;
-    site.expect_deleted(before).await;
-    site.expect_kept(position).await;
-    site.consume(Consumer { topics: &[Site::PAYMENTS], ..Consumer::ALL }).await;
-    site.end(&half, Decision::Commit).await;
-    site.expect(BILLING, "half").await;
-    site.expect_deleted(position).await;
 }
 
 async fn a_crowded_disk_leaves_no_copy_behind_that_was_away_for_a_moment(cell: Cell) {

@@ -2,32 +2,41 @@
 
 use client::Decision;
 use diagnostics::{ParkedTransaction, ParkedTransactions};
+use protocol::message::MessageView;
 use protocol::message_id::OffsetMessageId;
 use protocol::topic::TRANSACTION_CHECK_MAX_TIME;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 
+use super::full_disk::TIERED;
 use crate::stage::*;
 
 everywhere!(
-    a_parked_transaction_outlives_its_expiry_until_it_is_decided,
+    a_parked_transaction_pins_no_segment_and_stays_until_it_is_decided,
+    the_sender_commits_a_parked_transaction_once_after_it_has_moved,
+    an_id_from_before_the_move_resumes_no_second_transaction,
     a_dismissed_transaction_stays_so_after_a_crash,
     a_parked_transaction_ends_with_its_topic,
-    a_parked_transaction_stops_no_send_and_its_loss_is_named,
+    a_parked_transaction_stops_no_send_with_tiered_storage,
     a_resumed_transaction_survives_a_restart,
     a_promoted_slave_has_the_parked_transactions,
 );
 
 const OF_PAYMENTS: Consumer = Consumer { topics: &[Site::PAYMENTS], ..Consumer::ALL };
+const OFTEN: (&str, &str) = ("transactionCheckInterval", "2000");
 
 /// A site with one parked transaction, whose producer is gone.
 async fn with_parked(cell: Cell) -> Site {
-    let site = cell.start_with(&[("transactionCheckInterval", "2000")]).await;
+    let site = cell.start_with(&[OFTEN]).await;
+    park(&site).await;
+    site
+}
+
+async fn park(site: &Site) {
     let shop = site.transactional(Decision::Unknown).await;
     site.begin(&shop, "paid").await;
-    until("it is parked", async || reported(&site).await == 1).await;
+    until("it is parked", async || reported(site).await == 1).await;
     shop.kill();
     pass(SAVED).await;
-    site
 }
 
 /// The number of undecided transactions that the doctor learns of.
@@ -75,17 +84,57 @@ async fn expect_delivery(site: &Site) {
     assert_eq!(reported(site).await, 0);
 }
 
-async fn a_parked_transaction_outlives_its_expiry_until_it_is_decided(cell: Cell) {
+async fn a_parked_transaction_pins_no_segment_and_stays_until_it_is_decided(cell: Cell) {
     let mut site = with_parked(cell).await;
-    site.outage(Outage::KillAll).await;
-    let position = site.expire().await;
-    site.expect_kept(position).await;
-    let holders = site.diagnostics().await.disk.held_by;
-    assert_eq!(Vec::from_iter(holders.iter().map(|holder| &*holder.topic)), [TRANSACTION_CHECK_MAX_TIME]);
-    assert_eq!(reported(&site).await, 1);
+    let first = listed(&site).await.remove(0);
+    for outage in [Outage::KillLeader, Outage::PowerCutOfAll] {
+        site.expect_deleted(site.expire().await).await;
+        site.outage(outage).await;
+        let [moved] = &listed(&site).await[..] else { panic!("not listed once after {outage:?}") };
+        assert_eq!(moved.id, first.id);
+        assert!(moved.age_ms > 72 * 3_600_000, "a move does not reset its age: {moved:?}");
+    }
     expect_delivery(&site).await;
+    site.expect_nothing_for(BILLING, 30).await;
+}
+
+async fn the_sender_commits_a_parked_transaction_once_after_it_has_moved(cell: Cell) {
+    let site = cell.start_with(&[OFTEN]).await;
+    let shop = site.transactional(Decision::Unknown).await;
+    let half = site.begin(&shop, "paid").await;
+    until("it is parked", async || reported(&site).await == 1).await;
+    site.expect_deleted(site.expire().await).await;
+    site.consume(OF_PAYMENTS).await;
+    pass(30).await;
+    assert_eq!(shop.checks().len(), 15, "a move starts no checks");
+    site.end(&half, Decision::Commit).await;
+    site.end(&half, Decision::Commit).await;
+    site.expect(BILLING, "paid").await;
+    site.expect_nothing_for(BILLING, 30).await;
+    assert_eq!(reported(&site).await, 0);
+}
+
+async fn an_id_from_before_the_move_resumes_no_second_transaction(cell: Cell) {
+    let site = cell.start().await;
+    let shop = site.transactional(Decision::Unknown).await;
+    site.begin(&shop, "paid").await;
+    // The half message expires, and its record in the next segment does not.
+    let position = site.finish_segment().await;
+    pass(300).await;
+    until("it is parked", async || reported(&site).await == 1).await;
+    shop.kill();
+    site.skip_days_until(4).await;
     site.expect_deleted(position).await;
-    assert_eq!(site.diagnostics().await.disk.lost_by, []);
+    let store = &site.leader(FIRST).and_then(|machine| machine.broker()).expect("a leader").store;
+    let record =
+        store.message_in_queue(TRANSACTION_CHECK_MAX_TIME, 0, 0).expect("readable").expect("a record");
+    let id = MessageView::parse(&record).expect("a record").offset_message_id().text();
+
+    let _repaired = site.transactional(Decision::Commit).await;
+    site.consume(OF_PAYMENTS).await;
+    site.ask(RemotingCommand::request(RequestCode::ResumeCheckHalfMessage).with_ext("msgId", &id)).await;
+    site.expect(BILLING, "paid").await;
+    assert_eq!(reported(&site).await, 0);
 }
 
 async fn a_dismissed_transaction_stays_so_after_a_crash(cell: Cell) {
@@ -105,16 +154,18 @@ async fn a_parked_transaction_ends_with_its_topic(cell: Cell) {
     assert_eq!(reported(&site).await, 0);
 }
 
-async fn a_parked_transaction_stops_no_send_and_its_loss_is_named(cell: Cell) {
-    let site = with_parked(cell).await;
-    let position = site.expire().await;
+async fn a_parked_transaction_stops_no_send_with_tiered_storage(cell: Cell) {
+    let site = cell.start_with(&[&TIERED[..], &[OFTEN]].concat()).await;
+    park(&site).await;
+    let position = site.finish_segment().await;
+    // A slave learns of the upload.
+    pass(2 * SAVED).await;
+    // Only the uploaded segment takes the disks above the limit for sends.
     site.fill_disks(90).await;
     site.expect_deleted(position).await;
     until("sends are accepted", async || site.takes_messages(FIRST).await).await;
-    let losers = site.diagnostics().await.disk.lost_by;
-    assert_eq!(Vec::from_iter(losers.iter().map(|loser| &*loser.topic)), [TRANSACTION_CHECK_MAX_TIME]);
-    site.fill_disks(50).await;
-    until("it is forgotten", async || reported(&site).await == 0).await;
+    assert_eq!(reported(&site).await, 1);
+    expect_delivery(&site).await;
 }
 
 async fn a_resumed_transaction_survives_a_restart(cell: Cell) {
@@ -130,6 +181,7 @@ async fn a_promoted_slave_has_the_parked_transactions(cell: Cell) {
         return;
     }
     let mut site = with_parked(cell).await;
+    site.expect_deleted(site.expire().await).await;
     pass(2 * SAVED).await;
     site.machines_mut(FIRST).remove(0).cut_power_before_writeback();
     site.stop_name(FIRST).await;
