@@ -3,9 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use client::{Client, ClientConfig, Decision, Error, Message, ProducerConfig, TransactionProducer};
 use tokio::sync::Mutex;
+
+/// No local transaction runs for longer than this.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_mins(5);
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
@@ -22,9 +26,13 @@ pub(crate) async fn run(name_servers: &str) -> Result<(), Error> {
         TransactionProducer::start(&client, ProducerConfig::new("shop"), &["Orders"], move |half| {
             let known = known.clone();
             async move {
-                let is_stored = known.lock().await.contains(half.keys().next().unwrap_or_default());
-                // An order that is missing may be in a transaction of another process, so this is no reason for a rollback.
-                if is_stored { Decision::Commit } else { Decision::Unknown }
+                if known.lock().await.contains(half.keys().next().unwrap_or_default()) {
+                    return Decision::Commit;
+                }
+                // A missing order may be in a transaction of another process. After the timeout, that transaction has failed.
+                let born = UNIX_EPOCH + Duration::from_millis(half.born_timestamp.unsigned_abs());
+                let has_failed = born.elapsed().is_ok_and(|age| age > TRANSACTION_TIMEOUT);
+                if has_failed { Decision::Rollback } else { Decision::Unknown }
             }
         })
         .await?;

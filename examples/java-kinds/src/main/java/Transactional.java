@@ -22,8 +22,10 @@ public class Transactional extends Clients {
             }
 
             public LocalTransactionState checkLocalTransaction(MessageExt order) {
-                // A missing order may still wait for a lock, so it is no reason for a rollback.
-                return database.contains(text(order)) ? COMMIT_MESSAGE : UNKNOW;
+                if (database.contains(text(order))) return COMMIT_MESSAGE;
+                // A missing order may still wait for a lock. After five minutes, its transaction has failed.
+                long ageMs = System.currentTimeMillis() - order.getBornTimestamp();
+                return ageMs > 5 * 60_000 ? ROLLBACK_MESSAGE : UNKNOW;
             }
         });
         start(producer).sendMessageInTransaction(message("Orders", "order-1"), false);
