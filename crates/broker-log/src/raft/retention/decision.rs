@@ -26,7 +26,7 @@ pub(in crate::raft) struct Report {
     /// The end of its log, with the entries that are not committed.
     pub(super) written: u64,
     /// The position up to which its disk lets the log grow.
-    pub(super) room_until: Option<u64>,
+    pub(super) room_until: u64,
     /// Whether it leads.
     pub(super) leads: bool,
     /// Whether the replica wants to delete expired segments now, because of `deleteWhen` or the usage of its disk.
@@ -35,8 +35,8 @@ pub(in crate::raft) struct Report {
     pub(super) is_short: bool,
     /// Whether its disk needs the space of expired segments, also of those with unread messages.
     pub(super) is_filling: bool,
-    /// Everything before this has to go for its disk to take its next segment. Release 0.10.0 does not say how far.
-    pub(super) crowded_before: Option<u64>,
+    /// Everything before this has to go for its disk to take its next segment.
+    pub(super) crowded_before: u64,
     /// Whether it has no fixed `fileReservedTime`.
     pub(super) keeps_unread: bool,
     /// Everything before this has expired, by its settings.
@@ -130,7 +130,7 @@ impl Reports {
             is_due: asked || self.all().any(|report| report.is_due),
             unread_from: self.unconsumed_from,
             uploaded_before: self.own.uploaded_before,
-            crowded_before: needs.map(|before| before.unwrap_or(expired_before)).max().unwrap_or(0),
+            crowded_before: needs.max().unwrap_or(0),
         }
     }
 
@@ -179,7 +179,7 @@ impl Reports {
             return 0;
         }
         // An entry for which this disk has no room was committed by others, and they have the entries before it.
-        if self.of_other_voters().any(|report| self.own.room_until.is_some_and(|end| end < report.held.end)) {
+        if self.of_other_voters().any(|report| self.own.room_until < report.held.end) {
             return known.max(self.own.held.end);
         }
         let seen = self.of_majority(|report| if report.node == self.own.node { 0 } else { report.held.end });
@@ -253,12 +253,12 @@ mod tests {
         start: 0,
         held: 0..1_000,
         written: 1_000,
-        room_until: None,
+        room_until: u64::MAX,
         leads: false,
         is_due: false,
         is_short: false,
         is_filling: false,
-        crowded_before: Some(0),
+        crowded_before: 0,
         keeps_unread: false,
         eviction: None,
         expired_before: 0,
@@ -337,7 +337,7 @@ mod tests {
     }
 
     fn blocked() -> Report {
-        Report { room_until: Some(1_000), ..short(200) }
+        Report { room_until: 1_000, ..short(200) }
     }
 
     #[test]
@@ -397,7 +397,7 @@ mod tests {
         assert!(!of_three(&[HEALTHY, HEALTHY, unset()]).keeps_unread());
     }
 
-    fn crowded(crowded_before: Option<u64>) -> Report {
+    fn crowded(crowded_before: u64) -> Report {
         Report { is_filling: true, crowded_before, ..expired(900) }
     }
 
@@ -405,10 +405,9 @@ mod tests {
     fn unread_messages_go_as_far_as_the_most_crowded_disk_needs_and_not_for_the_hour_of_deletion() {
         for (others, position) in [
             ([Report { is_due: true, ..expired(900) }, expired(900)], 100),
-            ([crowded(Some(300)), expired(900)], 300),
-            ([crowded(Some(300)), crowded(Some(500))], 500),
-            ([crowded(Some(5_000)), expired(900)], 900),
-            ([crowded(None), expired(900)], 900),
+            ([crowded(300), expired(900)], 300),
+            ([crowded(300), crowded(500)], 500),
+            ([crowded(5_000), expired(900)], 900),
         ] {
             let reports = of_three(&[&[expired(900)][..], &others].concat());
             assert_eq!(
@@ -421,11 +420,9 @@ mod tests {
 
     #[test]
     fn one_crowded_disk_deletes_unexpired_segments_only_if_they_are_uploaded() {
-        for (uploaded_before, need, position) in
-            [(0, Some(300), 0), (200, Some(300), 200), (900, Some(300), 300), (900, None, 0)]
-        {
+        for (uploaded_before, need, position) in [(0, 300, 0), (200, 300, 200), (900, 300, 300)] {
             let reports = of_three(&[Report { uploaded_before, ..HEALTHY }, HEALTHY, crowded(need)]);
-            assert_eq!(reports.trim_position(false), position, "{uploaded_before}, {need:?}");
+            assert_eq!(reports.trim_position(false), position, "{uploaded_before}, {need}");
         }
     }
 

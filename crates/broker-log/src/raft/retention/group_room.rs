@@ -65,8 +65,8 @@ impl GroupRoom {
         *self.limit.read()
     }
 
-    pub(in crate::raft) fn note_report(&self, node: u64, room_until: Option<u64>) {
-        self.followers.lock().entry(node).or_default().room_until = room_until;
+    pub(in crate::raft) fn note_report(&self, node: u64, room_until: u64) {
+        self.followers.lock().entry(node).or_default().room_until = Some(room_until);
     }
 
     /// Computes the limit at the replica `own`.
