@@ -50,8 +50,8 @@ fn log_level(level: DiskLevel, used: f64, left: Option<Duration>, config: &Confi
              there on the oldest ones whatever their age, and above {refused} % messages are refused.{left}"
         ),
         DiskLevel::Filling => tracing::warn!(
-            "the disk is {used:.0} % full: expired messages are deleted at any hour now, unread ones shortly before {forced} %, and \
-             above {refused} % messages are refused.{left}"
+            "the disk is {used:.0} % full: expired messages are deleted at any hour now, unread ones shortly before {refused} %, and \
+             above that messages are refused.{left}"
         ),
         DiskLevel::OverLimit if keys.clean_forcibly && config.raft.enabled => tracing::error!(
             "the disk is {used:.0} % full: if a majority of the Raft group is so full, the oldest messages are deleted before they \

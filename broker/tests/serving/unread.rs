@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use broker::Broker;
 use diagnostics::{Diagnostics, Unread};
-use disk::Disk;
+use disk::{Disk, OpenHow};
 use doubles::MemDisk;
 use protocol::topic::DEAD_LETTERS_GROUP;
 use protocol::{RemotingCommand, RequestCode};
@@ -233,5 +233,28 @@ async fn one_crowded_follower_gets_the_unread_segment_that_it_needs_and_no_other
     pass(40).await;
     assert_eq!(first_offsets(&trio), [10; 3]);
     assert_eq!(names(&disk_facts(&trio.client(trio.leader().await)).await.lost_by), ["G TopicA"]);
+    trio.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn followers_that_other_files_fill_cost_unread_messages_only_when_the_leader_needs_their_space() {
+    let trio = group_after_a_weekend().await;
+    let leader = trio.leader().await;
+    let leave_free = |bytes: u64| {
+        for disk in [1, 2].map(|nth| trio.disk((leader + nth) % 3)) {
+            disk.set_capacity(Some(disk.space("/".as_ref()).unwrap().used + bytes));
+        }
+    };
+    for nth in [1, 2] {
+        let other = trio.disk((leader + nth) % 3).open("/other".as_ref(), OpenHow::Create).expect("a file");
+        other.set_len(16 << 30).expect("the disk has no limit");
+    }
+    leave_free(30 << 20);
+    pass(40).await;
+    assert_eq!(first_offsets(&trio), [5; 3]);
+    leave_free(1 << 20);
+    pass(40).await;
+    assert_eq!(first_offsets(&trio), [10; 3]);
+    trio.client(leader).send("TopicA", 0, &"x".repeat(1_000_000), "").await;
     trio.stop().await;
 }

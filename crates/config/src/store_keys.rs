@@ -84,7 +84,7 @@ daemon::settings! {
         /// Disk usage above which expired files are deleted without waiting for deleteWhen, in percent.
         disk_used_max: u32 = 75, "diskMaxUsedSpaceRatio" in 0..=100, live;
         /// Disk usage above which the oldest files are deleted before they expire, in percent. Requires
-        /// cleanFileForciblyEnable. Expired files with unread messages, and uploaded files, are always deleted to stay below it.
+        /// cleanFileForciblyEnable. Uploaded files are always deleted to stay below it.
         disk_clean_forcibly: u32 = 85, "diskSpaceCleanForciblyRatio" in 30..=99;
         /// Disk usage above which sends are rejected, in percent.
         disk_warning: u32 = 90, "diskSpaceWarningLevelRatio" in 35..=99;

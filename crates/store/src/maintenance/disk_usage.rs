@@ -4,8 +4,8 @@
 //! retention deletes first, then sends stop, and then deliveries. The rest takes the waiting messages of one segment. Moving them and
 //! deleting that segment gives back at least as much, so a full disk can free itself.
 //!
-//! Before all that, a disk is *crowded*: its next segment would make it short of space. Unread messages that have expired, and the
-//! copies of uploaded segments, stay only until then.
+//! A *crowded* disk deletes the segments that it keeps only while it has space. The copies of uploaded segments go before the disk is
+//! short of space. Expired unread messages go only just before sends would be refused, and only if that prevents the refusal.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,7 +16,7 @@ use super::periodic::Maintenance;
 use super::retention::RetentionConfig;
 use crate::consume_queue::ConsumeQueue;
 use crate::error::StoreError;
-use crate::waiting::Admission;
+use crate::waiting::{Admission, QueuePositions};
 
 /// A disk with space for so many segments has room for everything.
 const AMPLE_SEGMENTS: u64 = 3;
@@ -24,6 +24,8 @@ const AMPLE_SEGMENTS: u64 = 3;
 const LAST_SEGMENTS: u64 = 4;
 /// A disk counts as crowded so many percentage points early, because other files grow between two checks.
 const MARGIN_PERCENT: u8 = 1;
+/// The least margin for unread messages.
+const UNREAD_MARGIN_PERCENT: f64 = 0.5;
 /// A disk is nearly crowded while less than this part (1/5) of it is left until then.
 const NEAR_PART: u64 = 5;
 /// The size of a queue is estimated from so many of its messages.
@@ -42,6 +44,10 @@ pub(crate) struct Measurement {
     waiting: u64,
     /// The bytes of the segments that retention deletes as soon as the disk is crowded.
     dispensable: u64,
+    /// Whether the oldest segment is uploaded and has not expired, so that its deletion loses no message.
+    is_oldest_uploaded: bool,
+    /// Whether waiting messages keep retention from deleting the dispensable segments.
+    is_pinned: bool,
     /// Whether the log ends in its first segment, which no move can clear.
     is_in_first: bool,
 }
@@ -57,12 +63,25 @@ impl Measurement {
         self.segment_bytes / if self.waiting == 0 { 10 } else { 4 }
     }
 
-    /// The free bytes that the log's disk must have, so that it is not short of space when the log has entered another segment.
-    fn wanted_free(&self, limit_percent: u8) -> u64 {
-        let capacity = self.log.used + self.log.available;
-        let above_limit = capacity - capacity / 100 * u64::from(limit_percent);
+    /// The free bytes that the log's disk must have, so that it is within a limit when the log has entered another segment.
+    fn wanted_free(&self, limit_percent: f64) -> u64 {
+        let capacity = (self.log.used + self.log.available) as f64;
+        let above_limit = (capacity * (100.0 - limit_percent) / 100.0) as u64;
         let room = self.waiting + Admission::Send.room_left(self.segment_bytes) + self.head_start();
         (above_limit + self.segment_bytes).max(room.next_multiple_of(self.segment_bytes) + self.waiting / 2)
+    }
+
+    /// How far below the limit for sends unread messages are deleted. Another store on the disk cannot count on this one's
+    /// deletions, and grows by whole segments too.
+    fn unread_margin_percent(&self) -> f64 {
+        let capacity = (self.log.used + self.log.available) as f64;
+        UNREAD_MARGIN_PERCENT.max(100.0 * self.segment_bytes as f64 / capacity)
+    }
+
+    /// The bytes that have to be deleted until the disk has [`Self::wanted_free`].
+    fn bytes_above(&self, limit_percent: f64) -> u64 {
+        let of_log = self.wanted_free(limit_percent).saturating_sub(self.log.available);
+        of_log.max(self.queues.above(limit_percent.ceil() as u8))
     }
 
     /// How far the log can grow when other files have taken so many bytes more.
@@ -98,7 +117,9 @@ pub struct DiskUsage {
     pub excess_bytes: u64,
     /// The bytes that have to be deleted until the disk is no longer crowded.
     pub crowding_bytes: u64,
-    /// The bytes that can be written before the disk is crowded.
+    /// The bytes that would have to be deleted if no unread message were at stake. Waiting messages leave them early.
+    pub(super) early_crowding_bytes: u64,
+    /// The bytes that can be written before the disk needs the space of unread messages.
     pub uncrowded_bytes: u64,
     /// The bytes that retention can be counted on to delete as soon as the disk is crowded.
     pub(super) dispensable_bytes: u64,
@@ -118,7 +139,8 @@ pub struct DiskUsage {
 
 impl DiskUsage {
     pub(crate) fn of(disk: &Measurement, config: &RetentionConfig) -> Self {
-        let Measurement { log, queues, segment_bytes, unwritten, waiting, dispensable, is_in_first } = *disk;
+        let Measurement { log, queues, segment_bytes, unwritten, waiting, dispensable, is_in_first, .. } =
+            *disk;
         let fuller = if queues.used_ratio() > log.used_ratio() { queues } else { log };
         let used_percent = fuller.used_ratio() * 100.0;
         let refused_percent = f64::from(config.used_percent_refused);
@@ -141,19 +163,31 @@ impl DiskUsage {
         let takes_deliveries = written <= written_max
             && (is_in_first || room(0) >= Admission::Delivery.room_left(segment_bytes));
 
-        // A disk that has become too full for deliveries does not count on retention any more.
-        let dispensable_bytes = if takes_deliveries { dispensable } else { 0 };
-        let lasting_percent = |space: Space| {
-            let freed = dispensable_bytes.min(space.used);
-            Space { used: space.used - freed, available: space.available + freed, ..space }.used_ratio()
-                * 100.0
+        let early_percent = f64::from(
+            config.used_percent_forced.min(config.used_percent_refused).saturating_sub(MARGIN_PERCENT),
+        );
+        let early_crowding_bytes = disk.bytes_above(early_percent);
+        // A ring buffer deletes any segment at its limit, so unread messages gain nothing beyond it.
+        let spares_unread = config.keeps_unread && !config.forced_enabled;
+        let late_percent = early_percent.max(refused_percent - disk.unread_margin_percent());
+        let unread_percent = if spares_unread { late_percent } else { early_percent };
+        let unread_crowding_bytes = disk.bytes_above(unread_percent);
+        let may_lose_unread = spares_unread && !disk.is_oldest_uploaded;
+        let is_futile = may_lose_unread && percent_without(fuller, dispensable) > refused_percent;
+        let crowding_bytes = if is_futile {
+            0
+        } else if may_lose_unread {
+            unread_crowding_bytes
+        } else {
+            early_crowding_bytes
         };
+
+        // A disk that has become too full for deliveries does not count on retention any more.
+        let dispensable_bytes =
+            if takes_deliveries && !disk.is_pinned && !is_futile { dispensable } else { 0 };
+        let lasting_percent = |space| percent_without(space, dispensable_bytes);
         let is_in_last_segments =
             lasting_percent(log) > refused_percent && log.available < LAST_SEGMENTS * segment_bytes;
-        let crowded_percent =
-            config.used_percent_forced.min(config.used_percent_refused).saturating_sub(MARGIN_PERCENT);
-        let wanted_free = disk.wanted_free(crowded_percent);
-        let crowding_bytes = wanted_free.saturating_sub(log.available).max(queues.above(crowded_percent));
         Self {
             used_percent,
             lasting_percent: lasting_percent(fuller),
@@ -161,7 +195,12 @@ impl DiskUsage {
             limit_percent,
             excess_bytes: fuller.above(limit_percent),
             crowding_bytes,
-            uncrowded_bytes: if crowding_bytes == 0 { log.available - wanted_free } else { 0 },
+            early_crowding_bytes,
+            uncrowded_bytes: if unread_crowding_bytes == 0 {
+                log.available - disk.wanted_free(unread_percent)
+            } else {
+                0
+            },
             dispensable_bytes,
             near_bytes: (log.used + log.available) / NEAR_PART + segment_bytes,
             spare_bytes: ((log.used + log.available) / 100 * u64::from(short_percent))
@@ -253,7 +292,10 @@ impl Maintenance {
             segment_bytes,
             unwritten: state.segments.end().saturating_sub(state.written()),
             waiting: 0,
-            dispensable: if state.pinned_before().is_some() { 0 } else { state.dispensable_bytes() },
+            dispensable: state.dispensable_bytes(),
+            is_oldest_uploaded: state.is_tiered()
+                && state.spared_before.load(Relaxed) <= state.segments.start(),
+            is_pinned: state.pinned_before().is_some(),
             is_in_first: state.written() <= state.segments.start() + segment_bytes,
         };
         if disk.is_scarce() {
@@ -271,6 +313,12 @@ impl Maintenance {
         }
         Ok(disk)
     }
+}
+
+/// The usage of a file system when so many bytes are deleted.
+fn percent_without(space: Space, bytes: u64) -> f64 {
+    let freed = bytes.min(space.used);
+    Space { used: space.used - freed, available: space.available + freed, ..space }.used_ratio() * 100.0
 }
 
 /// The bytes of a queue's messages in the log.
@@ -296,6 +344,8 @@ pub(super) mod tests {
             unwritten: 0,
             waiting: 0,
             dispensable: 0,
+            is_oldest_uploaded: false,
+            is_pinned: false,
             is_in_first: false,
         }
     }
@@ -351,6 +401,36 @@ pub(super) mod tests {
         let disk = Measurement { waiting: 60, ..measured(300, 500) };
         let usage = DiskUsage::of(&disk, &RetentionConfig::default());
         assert_eq!((usage.crowding_bytes, usage.is_short()), (30, true));
+    }
+
+    #[test]
+    fn unread_messages_go_only_if_that_keeps_sends_accepted() {
+        let config = RetentionConfig { forced_enabled: false, ..RetentionConfig::default() };
+        for (used, dispensable, is_oldest_uploaded, crowding_bytes) in [
+            (870_000, 20_000, false, 0),
+            (894_900, 20_000, false, 0),
+            (895_000, 20_000, false, 100),
+            (915_000, 20_000, false, 20_100),
+            (925_000, 20_000, false, 0),
+            (990_000, 500_000, false, 95_100),
+            (870_000, 20_000, true, 30_100),
+            (925_000, 20_000, true, 85_100),
+        ] {
+            for is_pinned in [false, true] {
+                let disk =
+                    Measurement { dispensable, is_oldest_uploaded, is_pinned, ..measured(used, 1_000_000) };
+                assert_eq!(DiskUsage::of(&disk, &config).crowding_bytes, crowding_bytes, "{disk:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn unread_messages_leave_a_segment_to_another_store_on_a_small_disk() {
+        let config = RetentionConfig { forced_enabled: false, ..RetentionConfig::default() };
+        for (used, crowding_bytes) in [(4_300, 0), (4_400, 100)] {
+            let disk = Measurement { dispensable: 1_000, ..measured(used, 5_000) };
+            assert_eq!(DiskUsage::of(&disk, &config).crowding_bytes, crowding_bytes, "{disk:?}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The floor that waiting messages set for retention, and the bound that unread messages set for expiry.
 //!
 //! Always true: no decision deletes the segment of a waiting message, however full the disk is. Unread messages pin nothing that
-//! a disk needs, and no waiting message moves out of a segment that they pin while the disk has space.
+//! a disk needs, and no waiting message moves out of a segment that they pin until the disk is near its limits.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;

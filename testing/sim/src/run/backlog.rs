@@ -78,7 +78,7 @@ impl Backlog {
         let mut sampling = JoinSet::new();
         sampling.spawn(sample_disks(Arc::clone(cluster), Arc::clone(&was_needed)));
         if dice.chance(NEIGHBOUR_PERCENT) {
-            share_disks(cluster, dice.between(76, 82)).await;
+            share_disks(cluster, dice.between(76, 84)).await;
         }
         Self { view, offset, has_mailbox, was_needed, _sampling: sampling }
     }
@@ -189,10 +189,13 @@ async fn sample_disks(cluster: Arc<Mutex<Cluster>>, was_needed: Arc<AtomicBool>)
     was_needed.store(true, Relaxed);
 }
 
-/// The most that a disk may delete: its next segment must leave it a point below `diskSpaceCleanForciblyRatio`, and waiting messages
-/// may need one more. The log may get another segment before the next sample.
+/// The most that a disk may delete: its next two segments must leave it a point below `diskSpaceWarningLevelRatio`, unless its next one
+/// leaves it a point below `diskSpaceCleanForciblyRatio`. Waiting messages may need one more. The log may get another segment before
+/// the next sample.
 fn needed_bytes(Space { used, available, .. }: Space) -> u64 {
-    let kept_free = ((used + available) / 100 * 16 + 2 * SEGMENT_BYTES).max(3 * SEGMENT_BYTES);
+    let point = (used + available) / 100;
+    let kept_free =
+        (11 * point + 3 * SEGMENT_BYTES).min(16 * point + 2 * SEGMENT_BYTES).max(3 * SEGMENT_BYTES);
     kept_free.saturating_sub(available)
 }
 
@@ -202,7 +205,7 @@ mod tests {
 
     #[test]
     fn only_a_disk_that_is_near_its_limit_excuses_a_skip() {
-        for (percent, segments) in [(76, 0), (82, 0), (83, 1), (90, 8)] {
+        for (percent, segments) in [(76, 0), (86, 0), (87, 1), (90, 4)] {
             let [used, available, total] = [percent, 100 - percent, 100].map(|count| count * SEGMENT_BYTES);
             assert_eq!(
                 needed_bytes(Space { total, available, used }),

@@ -47,6 +47,7 @@ async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, 
     let (pressure, expired_before, uploaded_before, keep_from) = replica.runtime.blocking(measure).await?;
     let is_on_time = *replica.clock.is_compared.borrow() && replica.clock.ahead_ms() == 0;
     let status = replica.log.status().borrow().clone();
+    let crowded_before = pressure.crowded_before.max(needed_by_followers(replica, status.last_position));
     let report = Report {
         node: replica.number,
         term: status.term,
@@ -57,8 +58,8 @@ async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, 
         leads: status.ready,
         is_due: pressure.usage.level() > DiskLevel::Normal || (pressure.is_hour && is_on_time),
         is_short: pressure.usage.is_short(),
-        is_filling: pressure.crowded_before > 0 && !replica.retention.is_rescue,
-        crowded_before: pressure.crowded_before,
+        is_filling: crowded_before > 0 && !replica.retention.is_rescue,
+        crowded_before,
         keeps_unread: replica.config.get().keeps_unread(),
         expired_before,
         needed_before: pressure.needed_before,
@@ -71,6 +72,15 @@ async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, 
     } else {
         report
     })
+}
+
+/// The end of the first segment, if this leader's own disk takes sends and no majority has space for another segment; 0 otherwise.
+/// A follower that stays above `diskSpaceWarningLevelRatio` in any case reports no need itself, and copies the log until it is full.
+fn needed_by_followers(replica: &RaftReplica, log_end: u64) -> u64 {
+    let segment_bytes = replica.segments.segment_bytes();
+    let is_blocking =
+        replica.retention.room_limit().is_some_and(|limit| limit.room_until < log_end + segment_bytes);
+    if is_blocking && replica.has_room() { replica.segments.start() + segment_bytes } else { 0 }
 }
 
 /// Asks all members for their reports. `expired` applies to that of this replica.

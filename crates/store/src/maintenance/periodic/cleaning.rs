@@ -15,8 +15,7 @@ impl Maintenance {
     /// segments were deleted.
     pub(crate) fn clean(&self, asked: bool) -> Result<usize, StoreError> {
         let (state, usage) = (&self.state, self.usage_for_retention()?);
-        let crowded_before = self.crowded_before(&usage)?;
-        if crowded_before > 0 || usage.level() == DiskLevel::OverLimit {
+        if usage.early_crowding_bytes > 0 || usage.level() == DiskLevel::OverLimit {
             // Nothing after the last checkpoint may be deleted, and a full disk cannot wait for the next one.
             unless_full(self.checkpoint(), "a checkpoint")?;
         }
@@ -25,21 +24,24 @@ impl Maintenance {
             state.slaves_need_from.store(u64::MAX, Ordering::Relaxed);
         }
         let (config, segments) = (state.retention.read().clone(), self.segment_times()?);
-        let mut view = RetentionView { crowded_before, asked, ..self.view(&usage, &segments) };
+        let mut view = RetentionView { asked, ..self.view(&usage, &segments) };
         // A Raft group goes by the times in its log, and not by those of files.
         let expired_before = || match self.flush {
             Some(_) => view.expired_before(&config).min(view.keep_from),
             None => expired_before(state, view.keep_from),
         };
         state.spared_before.store(if config.keeps_unread { expired_before() } else { 0 }, Ordering::Relaxed);
+        // What a crowded disk deletes depends on how much has expired.
+        view.crowded_before = self.crowded_before(&self.disk_usage()?)?;
         let decision = state.decide_below_floor(&config, &mut view);
         // The decision has found out how much the disk can count on.
         let usage = self.disk_usage()?;
         self.set_gate(&usage);
         self.unread_risk.lock().review(state, &config, &usage);
+        self.move_waiting_early(&usage);
         // A log that the caller writes needs a snapshot before a segment may go: only the caller deletes in it.
         let Some(flush) = &self.flush else {
-            if crowded_before > 0 && state.dispensable_bytes() > 0 {
+            if view.crowded_before > 0 && state.dispensable_bytes() > 0 {
                 state.crowded.get().inspect(|on_crowded| (on_crowded.0)());
             }
             return Ok(0);
@@ -61,6 +63,19 @@ impl Maintenance {
             self.set_gate(&self.disk_usage()?);
         }
         Ok(dropped)
+    }
+
+    /// Clears the expired segments that the disk will soon need of waiting messages. Unread messages are deleted so late that sends
+    /// could be refused during a move that began only then.
+    fn move_waiting_early(&self, usage: &DiskUsage) {
+        let (state, segments) = (&self.state, &self.state.segments);
+        let reach = state.spared_before.load(Ordering::Relaxed);
+        let needed_bytes = usage.early_crowding_bytes.next_multiple_of(segments.segment_bytes());
+        let before = reach.min(segments.start() + needed_bytes);
+        let is_early = usage.takes_sends && state.pinned_before().is_none();
+        if is_early && before > segments.start() && state.waiting_from() < before {
+            state.move_waiting(PinnedSegments { before, reach, is_short: false });
+        }
     }
 
     /// Where each segment begins, and when it was last written, in ms.

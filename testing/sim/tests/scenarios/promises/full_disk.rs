@@ -22,6 +22,8 @@ everywhere!(
     a_retention_without_a_plus_sign_deletes_unread_messages,
     an_open_dead_letter_outlives_its_expiry_until_its_group_is_deleted,
     unread_messages_stay_on_a_disk_that_other_files_fill,
+    unread_messages_stay_in_the_bucket_beside_a_disk_that_other_files_fill,
+    waiting_messages_leave_the_segments_of_an_abandoned_group_before_sends_need_them,
     a_crowded_disk_loses_only_the_oldest_unread_messages,
     a_lite_topic_stays_until_its_group_has_subscribed_and_read_it,
     the_alert_comes_a_day_before_unread_messages_can_be_deleted,
@@ -133,13 +135,44 @@ async fn unread_messages_stay_on_a_disk_that_other_files_fill(cell: Cell) {
     let site = cell.start().await;
     leave_unread(&site).await;
     let position = site.expire().await;
-    site.fill_disks(83).await;
-    delete_expired(&site).await;
-    site.expect_kept(position).await;
+    // No deletion is needed at the first levels, and none would let sends in at the last ones.
+    for percent in [83, 87, 89, 92, 99] {
+        site.fill_disks(percent).await;
+        delete_expired(&site).await;
+        site.expect_kept(position).await;
+        assert_eq!(site.takes_messages(FIRST).await, percent < 90, "at {percent} %");
+    }
+    site.fill_disks(50).await;
     assert_eq!(names(&site.diagnostics().await.disk.held_by), ["billing Orders"]);
     site.consume(Consumer::ALL).await;
     site.expect(BILLING, "unread-1 unread-2").await;
     site.expect_deleted(position).await;
+}
+
+async fn unread_messages_stay_in_the_bucket_beside_a_disk_that_other_files_fill(cell: Cell) {
+    let site = cell.start_with(&TIERED).await;
+    leave_unread(&site).await;
+    let position = site.finish_segment().await;
+    site.fill_disks(87).await;
+    site.expect_deleted(position).await;
+    site.skip_in_steps(80).await;
+    assert_eq!(site.diagnostics().await.disk.lost_by, []);
+    site.consume(Consumer::ALL).await;
+    site.expect(BILLING, "unread-1 unread-2").await;
+}
+
+async fn waiting_messages_leave_the_segments_of_an_abandoned_group_before_sends_need_them(cell: Cell) {
+    let site = cell.start().await;
+    leave_unread(&site).await;
+    let shop = site.transactional(Decision::Unknown).await;
+    site.begin(&shop, "half").await;
+    shop.kill();
+    let position = site.expire().await;
+    let floor = || site.leader(FIRST).and_then(Machine::broker).expect("a leader").store.waiting_from();
+    assert!(floor() < position);
+    site.fill_disks(84).await;
+    assert!(floor() >= position);
+    site.expect_kept(position).await;
 }
 
 async fn a_crowded_disk_loses_only_the_oldest_unread_messages(cell: Cell) {
@@ -150,7 +183,7 @@ async fn a_crowded_disk_loses_only_the_oldest_unread_messages(cell: Cell) {
     let second = site.finish_segment().await;
     site.send("later-3").await;
     site.expire().await;
-    site.fill_disks_almost(84).await;
+    site.crowd_disks().await;
     site.expect_deleted(first).await;
     site.expect_kept(second).await;
     assert_eq!(names(&site.diagnostics().await.disk.lost_by), ["billing Orders"]);
@@ -237,12 +270,11 @@ async fn an_abandoned_group_causes_no_error_when_other_files_grow_at_once(cell: 
     let site = cell.start().await;
     leave_unread(&site).await;
     site.finish_segment().await;
-    let position = site.expire().await;
+    site.expire().await;
     let (errors, terms_before) = (Logs::errors(), terms(&site));
     // Only the segments that the group holds take the leader's disk over the limit.
     site.overfill_leader(85).await;
-    let leader = site.leader(FIRST).and_then(Machine::broker).expect("a leader");
-    assert_eq!(leader.store.commit_log_min(), position);
+    site.expect_kept(SEGMENT_BYTES).await;
     assert_eq!((Logs::errors(), terms(&site)), (errors, terms_before));
 }
 
@@ -396,6 +428,7 @@ async fn the_bucket_keeps_no_unread_message_for_which_the_disk_has_no_space(cell
     site.expect_deleted(position).await;
     until("the alert fires", async || is_at_risk(&site)).await;
     assert_eq!(site.diagnostics().await.disk.lost_by, []);
+    site.crowd_disks().await;
     site.skip_in_steps(73).await;
     until("the object has expired", async || !has_first_object(&site).await).await;
     assert_eq!(names(&site.diagnostics().await.disk.lost_by), ["billing Orders"]);

@@ -27,6 +27,11 @@ impl Site {
         self.fill_disks_to(CAPACITY * percent / 100 - SEGMENT_BYTES / 2).await;
     }
 
+    /// Fills each disk until it needs the space of one segment with unread messages.
+    pub async fn crowd_disks(&self) {
+        self.fill_disks_to(CAPACITY * 895 / 1_000 - SEGMENT_BYTES / 2).await;
+    }
+
     /// Fills only the disk of the leader or master, to half a segment above this percentage.
     pub async fn overfill_leader(&self, percent: u64) {
         fill(self.leader(FIRST).expect("a leader"), CAPACITY * percent / 100 + SEGMENT_BYTES / 2);

@@ -72,7 +72,11 @@ fn advise_reading(finding: &mut Finding, broker: &Broker, unread: &Unread) {
 
 fn log_held(exam: &mut Exam<'_>, broker: &Broker, unread: &Unread) {
     let summary = format!("its {} keep {} of expired segments", messages_of(unread), size(unread.held_bytes));
-    let ratio: u32 = broker.setting("diskSpaceCleanForciblyRatio").unwrap_or(85);
+    let ratio: u32 = if broker.setting("cleanFileForciblyEnable") == Some(true) {
+        broker.setting("diskSpaceCleanForciblyRatio").unwrap_or(85)
+    } else {
+        broker.setting("diskSpaceWarningLevelRatio").unwrap_or(90)
+    };
     let finding = exam.add(Note, "log-held", subject_of(broker, unread), summary);
     finding.evidence(format!("they are deleted as far as a disk needs their space to stay below {ratio} %"));
     advise_reading(finding, broker, unread);
@@ -145,8 +149,10 @@ fn disk_usage(exam: &mut Exam<'_>, broker: &Broker, process: &Process) {
         finding.evidence(format!("at the current rate it is full in {}", span(ms)));
     }
     if used > filling && has_minimum_retention(process) {
+        let kept_below =
+            if process.setting("cleanFileForciblyEnable") == Some(false) { refusing } else { forced };
         finding.evidence(format!(
-            "to stay below {forced} % (diskSpaceCleanForciblyRatio), expired messages are deleted even if they are unread"
+            "to stay below {kept_below} %, expired messages are deleted even if they are unread"
         ));
     }
     if is_forced && tiered.is_some() {
