@@ -18,6 +18,10 @@ impl Draft<'_> {
         let advice = if mode == Mode::Put { ". To keep the rule, list it in the user's rules" } else { "" };
         for Edit { before, after, .. } in edits {
             let Some(before) = before else { continue };
+            // Without any `Allow`, every request is denied. So a file may revoke all rules of a user.
+            if mode == Mode::Put && after.user_type != SUPER && after.rules.values().all(is_denial) {
+                continue;
+            }
             let is_promoted = before.user_type != SUPER && after.user_type == SUPER;
             for denial in denials(before) {
                 if !after.rules.get(&denial.key()).is_some_and(|rule| denies_all_of(rule, denial)) {
@@ -26,14 +30,6 @@ impl Draft<'_> {
                     self.guard_denial(user, denial, ", because no rule applies to a super user");
                 }
             }
-        }
-    }
-
-    /// Requires a confirmation for each `Deny` of a user that is deleted: a file could create the user again without that rule.
-    pub(super) fn guard_denials_of_deleted_user(&mut self, user: &str) {
-        let holdings = self.holdings;
-        for denial in holdings.iter().filter_map(|own| own.users.get(user)).flat_map(denials) {
-            self.guard_denial(user, denial, ", also if the user is created again");
         }
     }
 

@@ -317,7 +317,6 @@ impl Draft<'_> {
             }
             self.remove_send_limit(at, Limited::User, name);
         }
-        self.guard_denials_of_deleted_user(name);
         self.send_to_all(&request(RequestCode::AuthDeleteUser, &named(name)));
         self.guard(name, (0..self.holdings.len()).map(|at| (at, Ended::User)));
         Ok(())

@@ -325,19 +325,21 @@ fn a_file_ends_a_deny_only_with_force_and_an_allow_without() {
     terminal.succeed("createUser -u shop -p shop-secret", b"");
     terminal.succeed("createAcl -s User:shop -r Topic:refunds -a Pub -d Allow", b"");
     terminal.succeed("createAcl -s User:shop -r Topic:payroll -a Pub,Sub -d Deny", b"");
-    let with_rule =
-        |rule: &str| format!("users:\n  shop:\n    rules: [{{resource: 'Topic:payroll', {rule}}}]\n");
+    let allow = "{resource: 'Topic:*', actions: [Pub], decision: Allow}";
+    let only_allow = format!("users:\n  shop:\n    rules: [{allow}]\n");
+    let with_rule = |rule: &str| {
+        format!("users:\n  shop:\n    rules: [{allow}, {{resource: 'Topic:payroll', {rule}}}]\n")
+    };
     let before = terminal.export();
-    for (file, options) in [
-        ("users:\n  shop: {rules: []}\n".to_owned(), ""),
-        (with_rule("actions: [Pub, Sub], decision: Allow"), ""),
-        (with_rule("actions: [Pub], decision: Deny"), ""),
-        (with_rule("actions: [All], decision: Deny, sourceIps: [10.0.0.0/8]"), ""),
-        (with_rule("actions: [Pub, Sub], decision: Deny, policyType: Default"), ""),
-        ("users:\n  shop: {userType: Super}\n".to_owned(), ""),
-        ("users:\n  admin: {userType: Super}\n".to_owned(), "--prune"),
+    for file in [
+        only_allow.clone(),
+        with_rule("actions: [Pub, Sub], decision: Allow"),
+        with_rule("actions: [Pub], decision: Deny"),
+        with_rule("actions: [All], decision: Deny, sourceIps: [10.0.0.0/8]"),
+        with_rule("actions: [Pub, Sub], decision: Deny, policyType: Default"),
+        "users:\n  shop: {userType: Super}\n".to_owned(),
     ] {
-        let refused = terminal.apply(&file, options);
+        let refused = terminal.apply(&file, "");
         let warnings = refused.errors.matches("user shop would lose the rule Deny Pub,Sub on Topic:payroll");
         assert_eq!((refused.code, warnings.count()), (1, 1), "{file}: {refused:?}");
     }
@@ -345,10 +347,19 @@ fn a_file_ends_a_deny_only_with_force_and_an_allow_without() {
 
     let widened = terminal.apply(&with_rule("actions: [All], decision: Deny"), "");
     assert!(widened.code == 0 && widened.out.contains("Topic:refunds: Allow Pub -> none"), "{widened:?}");
-    let preview = terminal.apply("users:\n  shop: {rules: []}\n", "--dryRun");
+    let preview = terminal.apply(&only_allow, "--dryRun");
     assert!(preview.code == 2 && preview.errors.contains("This needs --force"), "{preview:?}");
-    assert_eq!(terminal.apply("users:\n  shop: {rules: []}\n", "--force").code, 0);
+    assert_eq!(terminal.apply(&only_allow, "--force").code, 0);
     assert!(!terminal.export().contains("Deny"));
+
+    // A user without any Allow gains nothing by the end of a Deny.
+    for (file, options) in
+        [("users:\n  shop: {rules: []}\n", ""), ("users:\n  admin: {userType: Super}\n", "--prune")]
+    {
+        terminal.succeed("createAcl -s User:shop -r Topic:payroll -a Pub,Sub -d Deny", b"");
+        let revoked = terminal.apply(file, options);
+        assert!(revoked.code == 0 && !terminal.export().contains("Topic:"), "{revoked:?}");
+    }
 }
 
 #[test]
