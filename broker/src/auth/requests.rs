@@ -6,7 +6,7 @@ use std::sync::Arc;
 use auth::{Acl, AuthError, PolicyType, Resource, User};
 use protocol::body::{AclInfo, Body, PolicyEntryInfo, UserInfo};
 use protocol::header::{AclRequestHeader, ListAclsRequestHeader, ListUsersRequestHeader, UserRequestHeader};
-use protocol::own_fields::FORMER_PASSWORD_TTL;
+use protocol::own_fields::{FORMER_PASSWORD_TTL, REPLACED_BY_HAND};
 use protocol::{RequestCode, Secret};
 
 use super::policies::{ENTRIES_MAX, PolicyChange, user_of};
@@ -105,6 +105,7 @@ impl AuthRequests {
             username: username.clone(),
             password,
             expiry_ms,
+            is_by_hand: copy.is_replaced_by_hand == Some(true),
         });
         let set =
             UserChange::SetFormerPassword { username: username.clone(), password: Some(former), expiry_ms };
@@ -207,7 +208,8 @@ async fn add_password(requests: Requests, request: Request) -> Answer {
         let reason = "the user has two passwords already: first run mqadmin updateUser --dropFormerPassword";
         return Err(BrokerError::AuthRequest { reason });
     }
-    let add = UserChange::AddPassword { username, password, expiry_ms };
+    let is_by_hand = request.command.ext_fields.contains(REPLACED_BY_HAND);
+    let add = UserChange::AddPassword { username, password, expiry_ms, is_by_hand };
     requests.update(&request, &known, &updated, &[add.into()]).await
 }
 

@@ -39,6 +39,9 @@ pub(crate) enum UserChange {
         /// When the former password expires, in milliseconds since 1970.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expiry_ms: Option<i64>,
+        /// Whether an operator replaces the password, and not a resource file.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_by_hand: bool,
     },
     /// Replaces or drops the former password of a user.
     SetFormerPassword {
@@ -127,8 +130,10 @@ impl Entry for User {
             }
             UserChange::Create { .. } => false,
             UserChange::Update { user } => replace(users, &user.username, |known| known.updated(user)),
-            UserChange::AddPassword { username, password, expiry_ms } => {
-                replace(users, username, |known| known.with_added_password(password, *expiry_ms))
+            UserChange::AddPassword { username, password, expiry_ms, is_by_hand } => {
+                replace(users, username, |known| {
+                    known.with_added_password(password, *expiry_ms)?.replaced_by_hand(*is_by_hand)
+                })
             }
             UserChange::SetFormerPassword { username, password, expiry_ms } => {
                 replace(users, username, |known| known.with_former_password(password.clone(), *expiry_ms))
@@ -143,7 +148,7 @@ impl Entry for User {
 
     /// A replica that has run release 0.11.0 may be missing an expiry, and must not count as diverged for that.
     fn to_compared_info(&self, _: &str) -> UserInfo {
-        UserInfo { former_password_expiry_ms: None, ..self.info().clone() }
+        UserInfo { former_password_expiry_ms: None, is_replaced_by_hand: None, ..self.info().clone() }
     }
 
     fn of_info(info: UserInfo) -> Result<(String, Self), String> {
@@ -177,10 +182,13 @@ mod tests {
         let table = UserTable::new(true);
         table.apply(&Change::from(UserChange::Create { user: user("a", "1") }).bytes).unwrap();
         // The change as release 0.12.0 writes it to the log.
-        table.apply(br#"{"AddPassword":{"username":"a","password":"\"2\"","expiry_ms":7}}"#).unwrap();
+        table
+            .apply(br#"{"AddPassword":{"username":"a","password":"\"2\"","expiry_ms":7,"is_by_hand":true}}"#)
+            .unwrap();
         let restored = UserTable::new(true);
         restored.restore(&table.snapshot()).unwrap();
         assert_eq!(restored.list("")[0].former_password_expiry_ms, Some(7));
+        assert_eq!(restored.list("")[0].is_replaced_by_hand, Some(true));
         let of_0_11 = r#"[{"formerPassword":"1","password":"2","userStatus":"enable","userType":"Normal","username":"a"}]"#;
         assert_eq!(table.digest(), Digest::of(of_0_11.as_bytes()));
     }

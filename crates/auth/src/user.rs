@@ -58,7 +58,15 @@ impl User {
         let user_status = Some(if is_enabled { ENABLED } else { DISABLED }.to_owned());
         let user_type = Some(kind.name().to_owned());
         let former_password_expiry_ms = info.former_password_expiry_ms.filter(|_| former_password.is_some());
-        let info = UserInfo { user_type, user_status, former_password, former_password_expiry_ms, ..info };
+        let is_replaced_by_hand = info.is_replaced_by_hand.filter(|_| former_password_expiry_ms.is_some());
+        let info = UserInfo {
+            user_type,
+            user_status,
+            former_password,
+            former_password_expiry_ms,
+            is_replaced_by_hand,
+            ..info
+        };
         Ok(Self { info, kind, is_enabled, keys })
     }
 
@@ -86,6 +94,7 @@ impl User {
             password: password.or(self.info.password.as_ref()).cloned(),
             former_password: self.info.former_password.clone().filter(|_| password.is_none()),
             former_password_expiry_ms: self.info.former_password_expiry_ms,
+            is_replaced_by_hand: self.info.is_replaced_by_hand,
             user_type: kind.map(|kind| kind.name().to_owned()).or_else(|| self.info.user_type.clone()),
             user_status: status.or(self.info.user_status.as_ref()).cloned(),
         })
@@ -104,6 +113,11 @@ impl User {
             info.former_password_expiry_ms = None;
         }
         Self::create(info)
+    }
+
+    /// This user with a record of whether an operator has replaced its expiring password, and not a resource file.
+    pub fn replaced_by_hand(self, is_by_hand: bool) -> Result<Self, AuthError> {
+        Self::create(UserInfo { is_replaced_by_hand: is_by_hand.then_some(true), ..self.info })
     }
 
     /// This user with another former password, or with none.

@@ -81,6 +81,9 @@ pub const TAKES_CHANGES: &str = "takesChanges";
 pub const ONLY_CHANGES: &str = "onlyChanges";
 /// In ADD_PASSWORD and AUTH_CREATE_USER: the former password expires after so many milliseconds, counted by the broker's clock.
 pub const FORMER_PASSWORD_TTL: &str = "formerPasswordTtlMillis";
+
+/// Beside [`FORMER_PASSWORD_TTL`]: an operator replaces the password, and not a resource file.
+pub const REPLACED_BY_HAND: &str = "replacedByHand";
 /// In a request for the lag of groups: the tool wants their committed offsets, and subtracts what is acknowledged after these itself.
 pub const COMMITTED_OFFSETS: &str = "committedOffsets";
 /// In a registration: the replica's id while it does not lead.

@@ -21,6 +21,8 @@ bodies! {
         former_password: Option<Secret> => "formerPassword",
         /// When the former password expires, in milliseconds since 1970. Without it, that password is valid until it is dropped.
         former_password_expiry_ms: Option<i64> => "formerPasswordExpiryTimestamp",
+        /// Whether an operator has replaced the expiring password, and not a resource file.
+        is_replaced_by_hand: Option<bool> => "formerPasswordReplacedByHand",
         password: Option<Secret> => "password",
         /// `enable` or `disable`.
         user_status: Option<String> => "userStatus",

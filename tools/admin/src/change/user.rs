@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::Limited;
 use protocol::body::{AclInfo, Body, UserInfo};
 use protocol::header::{AclRequestHeader, UserRequestHeader};
+use protocol::own_fields::REPLACED_BY_HAND;
 use protocol::{RemotingCommand, RequestCode, Secret};
 
 use super::draft::{Draft, Edit, field_line};
 use super::error::ChangeError;
 use super::fields::{Fields, Rule, UserFields};
 use super::former_password::{self, Expiry, with_ttl};
-use super::plan::Verb;
+use super::plan::{Verb, Warning};
 use super::rules::edit_rules;
 use super::usage::Risk;
 use super::{Kind, Mode, Wanted};
@@ -34,6 +35,8 @@ pub(crate) struct Account {
     pub former_password: Option<Secret>,
     /// When the former password ends. A broker shows that to every user who may read the account.
     pub expiry: Expiry,
+    /// Whether an operator has replaced the expiring password, and not a resource file.
+    pub is_replaced_by_hand: bool,
     /// By [`Rule::key`].
     pub rules: BTreeMap<String, Rule>,
 }
@@ -46,6 +49,7 @@ impl Account {
             password: user.password,
             former_password: user.former_password,
             expiry: user.former_password_expiry_ms.map_or(Expiry::Never, Expiry::At),
+            is_replaced_by_hand: user.is_replaced_by_hand == Some(true),
             rules: BTreeMap::new(),
         }
     }
@@ -173,6 +177,12 @@ impl Draft<'_> {
             edits.iter().filter_map(|edit| Some((edit.at, edit.before?.ended_by(&edit.after)?))),
         );
         self.guard_denials(name, *mode, &edits);
+        if *mode == Mode::Put && edits.iter().any(restores_password_replaced_by_hand) {
+            self.warnings.push(Warning::harm(format!(
+                "user {name} would get back the password that an operator has replaced, and its present one would expire. Put the \
+                 present password into the file's secret"
+            )));
+        }
         edits.iter().try_for_each(|edit| self.edit_user(wanted, edit))?;
         for Edit { at, .. } in &edits {
             for rates in fields.at(self.broker(*at)).filter_map(|fields| fields.send_limit) {
@@ -225,7 +235,7 @@ impl Draft<'_> {
 
     fn edit_user(
         &mut self,
-        Wanted { name, fields, .. }: &Wanted<UserFields>,
+        Wanted { name, mode, fields, .. }: &Wanted<UserFields>,
         Edit { at, before, after }: &Edit<'_, Account>,
     ) -> Result<(), ChangeError> {
         let what = &Kind::User.what(name);
@@ -270,7 +280,8 @@ impl Draft<'_> {
                 work.push(request(RequestCode::DropFormerPassword, &named(name)));
             }
             let added = UserInfo { password: Some(password), ..named(name) };
-            work.push(with_ttl(request(RequestCode::AddPassword, &added)));
+            let add = with_ttl(request(RequestCode::AddPassword, &added));
+            work.push(if *mode == Mode::Put { add } else { add.with_ext(REPLACED_BY_HAND, "true") });
         }
         lines.extend(edit_rules(work, verb, name, before, after)?);
         // A super user becomes a normal one only when it has its rules.
@@ -325,6 +336,15 @@ impl Draft<'_> {
     fn send_to_all(&mut self, request: &RemotingCommand) {
         self.work.iter_mut().for_each(|work| work.push(request.clone()));
     }
+}
+
+/// Whether a file has a stale secret. If a file has replaced that password, this is a rollback of its deployment instead.
+fn restores_password_replaced_by_hand(Edit { before, after, .. }: &Edit<'_, Account>) -> bool {
+    before.is_some_and(|before| {
+        before.is_replaced_by_hand
+            && before.former_password.is_some()
+            && before.former_password == after.password
+    })
 }
 
 /// A broker would ignore an unknown word.

@@ -1,5 +1,11 @@
 //! `exportResources` and `applyResources`.
 
+use admin::session::Session;
+use client::Credentials;
+use protocol::body::{Body, UserInfo};
+use protocol::own_fields::{FORMER_PASSWORD_TTL, REPLACED_BY_HAND};
+use protocol::{RemotingCommand, RequestCode, Secret};
+
 use crate::denials::{USERS, sign_as};
 use crate::terminal::{Ended, Terminal, eventually};
 
@@ -405,4 +411,30 @@ fn a_replaced_password_gets_an_expiry_that_the_dry_run_and_the_doctor_name() {
         assert_eq!(kept.out, "The cluster is as the files say.\n");
         assert!(kept.errors.contains("on a, b, c, which does not expire"), "{kept:?}");
     }
+}
+
+#[test]
+fn a_stale_file_does_not_bring_back_a_password_that_an_operator_has_replaced() {
+    let terminal = start(&["a"]);
+    let apply = |secret: &str, options: &str| {
+        terminal.write("password", secret);
+        terminal.apply("users:\n  shop: {passwordFile: password}\n", options)
+    };
+    assert_eq!(apply("leaked", "").code, 0);
+    // The request of the console.
+    let user =
+        UserInfo { username: "shop".to_owned(), password: Some(Secret::new("new")), ..UserInfo::default() };
+    let add = RemotingCommand::request(RequestCode::AddPassword)
+        .with_ext("username", "shop")
+        .with_body(user.encode());
+    let add = add.with_ext(FORMER_PASSWORD_TTL, "600000").with_ext(REPLACED_BY_HAND, "true");
+    terminal.runtime.block_on(async {
+        let session = Session::start(None, None, Some(Credentials::new("admin", "admin-secret")));
+        session.ask(&terminal.brokers[0].local_addr().to_string(), add).await.unwrap();
+    });
+
+    let stale = apply("leaked", "");
+    assert!(stale.code == 1 && stale.errors.contains("that an operator has replaced"), "{stale:?}");
+    assert_eq!(apply("new", "").out, "The cluster is as the files say.\n");
+    assert_eq!(apply("leaked", "--force").code, 0);
 }
