@@ -17,6 +17,8 @@ const BOUNDS_US: &[u64] =
     &[1_000, 2_000, 5_000, 10_000, 20_000, 30_000, 50_000, 100_000, 250_000, 500_000, 1_000_000];
 /// A checkup that begins so long after a broker name was last in a route knows whether that name is lost, or was removed.
 const JUDGED_AFTER_MS: i64 = 30_000;
+/// After a denial, so many failures in a row are an outage, and no longer a slow broker that would deny the probe again.
+const FAILURES_AFTER_DENIAL: u32 = 5;
 
 /// How one attempt ended.
 #[derive(Debug)]
@@ -49,9 +51,9 @@ pub(crate) struct Probed {
     listed: i64,
     /// Why the last attempt was no success.
     problem: Option<String>,
-    /// Whether the broker has denied the probe since its last success. No attempt counts meanwhile: none could succeed, so a
-    /// single timeout would stand for the whole time.
-    is_denied: bool,
+    /// The failures since the broker's last response, if that was a denial. The first ones do not count: no attempt could succeed,
+    /// so a single timeout would stand for the whole time.
+    failures_since_denial: Option<u32>,
 }
 
 /// The results as the overview shows them.
@@ -82,7 +84,7 @@ impl Results {
         let brokers = self.brokers.iter().map(|(name, probed)| BrokerAvailability {
             name: name.clone(),
             is_open: probed.is_open,
-            is_denied: probed.is_denied,
+            is_denied: probed.failures_since_denial.is_some(),
             attempts: probed.attempts,
             failures: probed.failures,
             problem: probed.problem.clone(),
@@ -127,8 +129,13 @@ impl Results {
         let mut round = Point(at, Point::UNKNOWN, 0.0);
         for (broker, outcome) in outcomes {
             let Some(probed) = self.brokers.get_mut(&broker) else { continue };
+            if let (Outcome::Failure(_), Some(failures)) = (&outcome, &mut probed.failures_since_denial) {
+                *failures += 1;
+                if *failures < FAILURES_AFTER_DENIAL {
+                    continue;
+                }
+            }
             match outcome {
-                Outcome::Failure(_) if probed.is_denied => continue,
                 Outcome::Success(took) => round.1 = round.1.max(took.as_secs_f32() * 1_000.0),
                 Outcome::Failure(_) => round.2 += 1.0,
                 Outcome::Denied(_) => {}
@@ -142,11 +149,20 @@ impl Results {
 impl Probed {
     fn new(cluster: &str, is_open: bool) -> Self {
         let (cluster, times) = (cluster.to_owned(), Histogram::new(BOUNDS_US));
-        Self { cluster, attempts: 0, failures: 0, times, is_open, listed: 0, problem: None, is_denied: false }
+        Self {
+            cluster,
+            attempts: 0,
+            failures: 0,
+            times,
+            is_open,
+            listed: 0,
+            problem: None,
+            failures_since_denial: None,
+        }
     }
 
     fn note(&mut self, broker: &str, outcome: Outcome) {
-        self.is_denied = matches!(outcome, Outcome::Denied(_));
+        self.failures_since_denial = matches!(outcome, Outcome::Denied(_)).then_some(0);
         let problem = match outcome {
             Outcome::Success(took) => {
                 self.attempts += 1;
@@ -233,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_between_denials_is_no_outage() {
+    fn a_timeout_between_denials_is_no_outage_and_a_series_of_failures_is() {
         let mut results = Results::default();
         results.note_route(&route(&[("a", 6, 0)]), 0);
         let mut counts_after = |outcome| {
@@ -244,5 +260,8 @@ mod tests {
         assert_eq!(counts_after(Outcome::Failure("slow".to_owned())), (0, 0));
         assert_eq!(counts_after(Outcome::Success(Duration::ZERO)), (1, 0));
         assert_eq!(counts_after(Outcome::Failure("down".to_owned())), (2, 1));
+        counts_after(Outcome::Denied("who?".to_owned()));
+        let failures = [(); 6].map(|()| counts_after(Outcome::Failure("down".to_owned())).1);
+        assert_eq!(failures, [1, 1, 1, 1, 2, 3]);
     }
 }
