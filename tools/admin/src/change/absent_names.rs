@@ -6,10 +6,11 @@
 use diagnostics::LostBroker;
 use protocol::topic::retry_topic;
 
-use super::Change;
+use super::fields::UserFields;
 use super::holdings::Holdings;
 use super::plan::Warning;
 use super::targets::Missed;
+use super::{Change, Mode, Wanted};
 use crate::absent::described;
 use crate::error::AdminError;
 use crate::session::Session;
@@ -57,6 +58,7 @@ async fn is_affected(
             Change::Group(wanted) if wanted.fields.brokers.contains_key(name) => return Ok(true),
             // The new broker name needs what the former one had, so a setup script must succeed on it.
             Change::Topic(_) | Change::Group(_) | Change::User(_) if lost.is_replaced => continue,
+            Change::User(wanted) if is_new_user(holdings, wanted) => continue,
             Change::Topic(wanted) => wanted.name.clone(),
             Change::DeleteTopic { name: topic } | Change::DeleteOffsets { topic, .. } => topic.clone(),
             // A name server knows a consumer group only by its retry topic, and groups that pop have none. So a group that the
@@ -71,4 +73,10 @@ async fn is_affected(
         }
     }
     Ok(false)
+}
+
+/// Whether a change creates a user. A rule for an existing user is created too, and may be a `Deny` that every name needs.
+fn is_new_user(holdings: &[Holdings], wanted: &Wanted<UserFields>) -> bool {
+    let is_unknown = !holdings.iter().any(|own| own.users.contains_key(&wanted.name));
+    wanted.mode != Mode::Update && wanted.fields.has_password() && is_unknown
 }

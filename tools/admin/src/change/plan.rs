@@ -144,6 +144,11 @@ impl Plan {
         if differences.iter().any(|difference| difference.verb != Verb::Delete) {
             warnings.extend(unaffected.iter().map(|name| absent_names::left_out(name)));
         }
+        // A pipeline that has nothing to change must not fail for ever because of a name that was retired.
+        if differences.is_empty() && style == Style::Strict {
+            let unchanged = absent_names::take_unaffected(session, &holdings, &[], &mut missed).await?;
+            warnings.extend(unchanged.iter().map(|name| absent_names::left_out(name)));
+        }
         Ok(Self { differences, warnings, missed, work, name_servers })
     }
 }

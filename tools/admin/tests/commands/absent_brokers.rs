@@ -99,6 +99,10 @@ fn after_a_restart_of_the_name_server_an_absent_name_matters_only_for_what_it_ha
         assert!(ended.code == 0 && ended.errors.contains("leaves out gone"), "{line}: {ended:?}");
     }
     std::fs::write(terminal.directory.path().join("own.yaml"), "topics:\n  refunds:\n").unwrap();
+    std::fs::write(terminal.directory.path().join("same.yaml"), "topics:\n  orders:\n").unwrap();
+    terminal.succeed("updateTopic orders -b a -r 8 -w 8", b"");
+    let unchanged = terminal.run("applyResources -f same.yaml", b"");
+    assert!(unchanged.code == 0 && unchanged.errors.contains("leaves out gone"), "{unchanged:?}");
     for line in ["applyResources -f own.yaml --dryRun", "tail local -e", &format!("{delete} local")] {
         terminal.succeed(line, b"");
     }
