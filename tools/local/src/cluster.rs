@@ -26,7 +26,7 @@ pub(crate) const GLANCE: Duration = Duration::from_millis(20);
 
 /// One of the cluster's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Server {
+pub(crate) enum ServerId {
     NameServer,
     Broker(usize),
     Console,
@@ -35,7 +35,7 @@ pub(crate) enum Server {
 /// A server that ended by itself.
 #[derive(Debug)]
 pub(crate) struct Fallen {
-    pub(crate) server: Server,
+    pub(crate) server: ServerId,
     pub(crate) name: String,
     pub(crate) status: ExitStatus,
     pub(crate) last_words: String,
@@ -182,22 +182,25 @@ impl Cluster {
     }
 
     /// The process of a server.
-    pub(crate) fn process(&mut self, server: Server) -> &mut Process {
+    pub(crate) fn process(&mut self, server: ServerId) -> &mut Process {
         match server {
-            Server::NameServer => &mut self.namesrv,
-            Server::Broker(number) => &mut self.brokers[number],
-            Server::Console => &mut self.console,
+            ServerId::NameServer => &mut self.namesrv,
+            ServerId::Broker(number) => &mut self.brokers[number],
+            ServerId::Console => &mut self.console,
         }
     }
 
     /// The name server and the brokers that have ended by themselves since the last call. Clients do not need the console.
     pub(crate) fn fallen(&mut self) -> Vec<Fallen> {
-        let brokers = (0..self.brokers.len()).map(Server::Broker);
-        std::iter::once(Server::NameServer).chain(brokers).filter_map(|server| self.exit_of(server)).collect()
+        let brokers = (0..self.brokers.len()).map(ServerId::Broker);
+        std::iter::once(ServerId::NameServer)
+            .chain(brokers)
+            .filter_map(|server| self.exit_of(server))
+            .collect()
     }
 
     /// How this server has ended, if it has since the last call.
-    pub(crate) fn exit_of(&mut self, server: Server) -> Option<Fallen> {
+    pub(crate) fn exit_of(&mut self, server: ServerId) -> Option<Fallen> {
         let process = self.process(server);
         let status = process.ended()?;
         Some(Fallen {
@@ -211,9 +214,9 @@ impl Cluster {
     /// Whether the cluster can wait for this one's restart: it is the console, or a replica while another one runs.
     pub(crate) fn survives(&self, fallen: &Fallen) -> bool {
         match fallen.server {
-            Server::NameServer => false,
-            Server::Broker(_) => self.brokers.iter().any(|server| server.pid().is_some()),
-            Server::Console => true,
+            ServerId::NameServer => false,
+            ServerId::Broker(_) => self.brokers.iter().any(|server| server.pid().is_some()),
+            ServerId::Console => true,
         }
     }
 

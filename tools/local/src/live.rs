@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use daemon::Shutdown;
 
-use crate::cluster::{Cluster, Server};
+use crate::cluster::{Cluster, ServerId};
 use crate::figures::{self, Figures, Totals};
 use crate::screen::Screen;
 use crate::words;
@@ -54,9 +54,9 @@ pub(crate) async fn watch(cluster: &mut Cluster, screen: &Screen, shutdown: &Shu
 fn replace_fallen(
     cluster: &mut Cluster,
     screen: &Screen,
-    down: &mut Vec<(Server, Instant)>,
+    down: &mut Vec<(ServerId, Instant)>,
 ) -> anyhow::Result<()> {
-    let console = cluster.exit_of(Server::Console);
+    let console = cluster.exit_of(ServerId::Console);
     for fallen in cluster.fallen().into_iter().chain(console) {
         if !cluster.survives(&fallen) {
             bail!("{fallen}");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-use crate::cluster::{Cluster, GLANCE, Server};
+use crate::cluster::{Cluster, GLANCE, ServerId};
 use crate::figures::{self, Figures};
 use crate::screen::Screen;
 use crate::words;
@@ -73,7 +73,7 @@ impl Failover {
         // A leader that is just being elected is asked for again at the next look.
         let Some(victim) = figures::leader(&seen) else { return Ok(()) };
         self.term = term(&seen[victim]);
-        let server = cluster.process(Server::Broker(victim));
+        let server = cluster.process(ServerId::Broker(victim));
         self.killed = clock.now();
         server.kill()?;
         let name = &server.name;
@@ -87,7 +87,7 @@ impl Failover {
     }
 
     fn restart(&mut self, cluster: &mut Cluster, screen: &Screen, victim: usize) -> anyhow::Result<()> {
-        let server = cluster.process(Server::Broker(victim));
+        let server = cluster.process(ServerId::Broker(victim));
         server.start()?;
         self.restarted = Instant::now();
         screen.say(&format!("  {} restarted", server.name));
