@@ -33,8 +33,8 @@ export function bytes(number) {
 /** The control characters that a browser would not show. */
 export const INVISIBLE = /[\0-\x08\v\f\x0e-\x1f\x7f]/g;
 
-/** Unicode's picture of one of them, such as `␀`. */
-export const picture = (character) => (character === "\x7f" ? "␡" : String.fromCharCode(0x2400 + character.charCodeAt(0)));
+/** One of them as `\x00`. Many fonts lack Unicode's pictures for them. */
+export const escaped = (character) => `\\x${character.charCodeAt(0).toString(16).padStart(2, "0")}`;
 
 const two = (number) => String(number).padStart(2, "0");
 

@@ -740,6 +740,7 @@ export const WARNINGS = [
   [/^topic (\S+) would be deleted/, "主题 $1 将被删除"],
   [/^consumer group (\S+) would be deleted/, "消费者组 $1 将被删除"],
   [/^consumer group (\S+) may exist already on (.+), with other settings\. .*$/, "消费者组 $1 可能已存在于 $2 上，且配置不同。该 Broker 恢复响应前无法检查"],
+  [/^the change leaves out (\S+) .*Repeat it if that name returns$/, "此更改不包含 $1（没有 Leader 或 Master）。如果该 Broker 恢复，请重新执行"],
   [/^lite topics are turned off on (.+), so sends .*$/, "$1 未启用轻量主题，向其发送消息将会失败。请在该 Broker 上将 enableLmq 和 enableMultiDispatch 设为 true"],
   [/^topic (\S+) on (\S+) goes from (\d+) to (\d+) readable queues/, "$2 上主题 $1 的可读队列将从 $3 个变为 $4 个"],
   [/^the ordered topic (\S+) goes from (\d+) to (\d+) writable queues/, "顺序主题 $1 的可写队列将从 $2 个变为 $3 个"],

@@ -95,9 +95,22 @@ pub(crate) async fn show(
         (Err(ConsoleError::Admin(error)), Some(topic)) if error.is(ResponseCode::TopicNotExist) => {
             ConsoleError::Unknown { what: "topic", name: topic.to_owned() }
         }
-        (Err(error), _) => error,
+        (Err(error), _) => with_broker_name(console, error),
     };
     Err(unless_unlisted(console, error).await)
+}
+
+/// Adds the broker name to a network error that has the address of one of its replicas.
+fn with_broker_name(console: &Console, error: ConsoleError) -> ConsoleError {
+    let ConsoleError::Admin(error) = error else { return error };
+    let (cluster, text) = (console.watched.cluster.read().clone(), error.to_string());
+    let is_named = |address: &str| text.split(' ').any(|word| word.trim_end_matches(':') == address);
+    let broker =
+        cluster.brokers.iter().find(|broker| broker.replicas.iter().any(|one| is_named(&one.address)));
+    match broker {
+        Some(broker) => ConsoleError::at(&broker.name, error),
+        None => ConsoleError::Admin(error),
+    }
 }
 
 /// Replaces the error that a topic or consumer group does not exist, if a broker name that may have it has not sent its list.
@@ -178,7 +191,7 @@ pub(crate) async fn change(
     let answer = carry_out(console, order, body).await;
     // The next request shows what was just created or deleted, also by a change that reached only some brokers.
     console.directory.forget().await;
-    answer
+    answer.map_err(|error| with_broker_name(console, error))
 }
 
 async fn carry_out(console: &Arc<Console>, order: &str, body: &[u8]) -> Result<Vec<u8>, ConsoleError> {

@@ -86,6 +86,10 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Topic, Console
     let known = list.find(name).ok_or_else(unknown)?;
     let brokers: Vec<String> = known.at.keys().cloned().collect();
     let (stats, mut late) = stats_of(console, name, &brokers).await;
+    // A broker that has never sent its list may have the topic too.
+    for broker in list.late.unresponsive().iter().filter(|broker| !list.late.has_old_data(broker)) {
+        late.note(broker, 0);
+    }
     let queues = stats.iter().flat_map(|(broker, stats)| {
         stats.offset_table.iter().map(|(queue, offset)| Queue {
             broker: broker.clone(),

@@ -75,11 +75,16 @@ impl Checkup {
     pub fn headline(&self, cluster: &ClusterView) -> String {
         let firsts: Vec<Finding> = merged(&self.findings).into_iter().map(|merged| merged.first).collect();
         let is_calm = self.is_calm();
-        let replicas = cluster.brokers.iter().flat_map(|broker| &broker.replicas);
-        let silent = replicas.filter(|replica| !replica.is_alive || replica.is_late());
-        match silent.filter(|replica| self.at - replica.seen < JUDGED_AFTER_MS).count() {
+        let mut silent = 0;
+        for broker in &cluster.brokers {
+            // A console that has just started has never seen the replicas of a lost name.
+            let is_lost = self.snapshot.lost_brokers().any(|name| *name == broker.name);
+            let missed = broker.replicas.iter().filter(|replica| !replica.is_alive || replica.is_late());
+            silent += missed.filter(|replica| is_lost || self.at - replica.seen < JUDGED_AFTER_MS).count();
+        }
+        match silent {
             1 if is_calm => "The cluster has 1 replica that does not respond.".to_owned(),
-            silent @ 2.. if is_calm => format!("The cluster has {silent} replicas that do not respond."),
+            2.. if is_calm => format!("The cluster has {silent} replicas that do not respond."),
             _ => headline("The cluster", &firsts),
         }
     }

@@ -5,7 +5,7 @@ import { h, redraw } from "../dom.js";
 import { isJson, tree } from "../json.js";
 import { t } from "../language.js";
 import { button } from "../parts.js";
-import { INVISIBLE, bytes, picture } from "../text.js";
+import { INVISIBLE, bytes, escaped } from "../text.js";
 
 /**
  * @typedef {import("./lines.js").Line & {born: number, born_host: string, store_host: string, properties: Record<string, string>, body: string,
@@ -13,12 +13,12 @@ import { INVISIBLE, bytes, picture } from "../text.js";
  */
 
 /**
- * A text whose control characters are visible. The style draws their pictures, so a copy of the text stays as it is stored.
+ * A text whose control characters are visible. The style draws their escapes, so a copy of the text stays as it is stored.
  * @param {string} text
  */
 function withControls(text) {
   const controls = text.match(INVISIBLE) ?? [];
-  return text.split(INVISIBLE).map((part, at) => [part, at < controls.length && h("span", { class: "control", "data-picture": picture(controls[at]) }, controls[at])]);
+  return text.split(INVISIBLE).map((part, at) => [part, at < controls.length && h("span", { class: "control", "data-escaped": escaped(controls[at]) }, controls[at])]);
 }
 
 /**

@@ -74,7 +74,7 @@ export default function configuration(route) {
         missing(late),
         findings(found),
         table([
-          { name: t("Setting"), kind: "text title half", by: (key) => key.name, of: (key) => [h("code", {}, key.name), key.description && h("p", { class: "description" }, key.description)] },
+          { name: t("Setting"), kind: "text title described", by: (key) => key.name, of: (key) => [h("code", {}, key.name), key.description && h("p", { class: "description" }, key.description)] },
           { name: t("Value"), kind: "text named", of: (key) => current(key, replicas) },
           { name: t("Default"), kind: "text named", of: (key) => (key.default === null ? h("span", { class: "dim" }, t("unknown")) : grouped(key.defaults, replicas)) },
         ], rows, replicas.length ? unless(late, none) : t("No broker has responded.")),

@@ -6,7 +6,7 @@ import { t } from "../language.js";
 import { clipped, facts, state, time, to } from "../parts.js";
 import { ask } from "../server.js";
 import { table } from "../table.js";
-import { INVISIBLE, bytes, instant, picture, several } from "../text.js";
+import { INVISIBLE, bytes, escaped, instant, several } from "../text.js";
 import { bodyOf, properties } from "./body.js";
 
 /**
@@ -38,7 +38,7 @@ const COLUMNS = [
   { name: t("Offset"), kind: "number", by: (row) => row.offset, of: (row) => (row.waits_for ? state("calm", WAITS[row.waits_for]) : [row.is_resent && [state("good", t("resent")), " "], row.offset]) },
   { name: t("Tag"), kind: "wide", by: (row) => row.tag, of: (row) => clipped(row.tag) },
   { name: t("Keys"), kind: "wide", by: (row) => row.keys, of: (row) => clipped(row.keys) },
-  { name: t("Body"), kind: "body preview", of: (row) => (row.is_raw ? state("warn", t("compressed body cannot be expanded")) : row.preview.replace(INVISIBLE, picture)) },
+  { name: t("Body"), kind: "body preview", of: (row) => (row.is_raw ? state("warn", t("compressed body cannot be expanded")) : row.preview.replace(INVISIBLE, escaped)) },
   { name: t("Size"), kind: "number wide", by: (row) => row.size, of: (row) => bytes(row.size) },
 ];
 

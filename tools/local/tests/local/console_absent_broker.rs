@@ -75,7 +75,10 @@ async fn no_page_and_no_change_forgets_a_broker_name_after_a_restart_of_the_cons
     site.dialog_says("topic only-b exists already");
     submit_dialog(&mut site, "groups", "New group", ("name", "of-b"));
     site.dialog_says("may exist already on broker-b");
-    assert!(site.browser.read(&post("topic/create", &json!({"name": "new"}))).contains(PARTIAL));
+    submit_dialog(&mut site, "topics", "New topic", ("name", "invoices"));
+    site.dialog_says("change leaves out broker-b");
+    site.confirm();
+    site.browser.wait_for_text("invoices created");
     submit_dialog(&mut site, "topic/orders", "Edit", ("read_queues", "2"));
     site.dialog_says(PARTIAL);
     submit_dialog(&mut site, "group/billing", "Edit", ("retry_max", "2"));
@@ -103,17 +106,21 @@ async fn no_page_and_no_change_forgets_a_broker_name_after_a_restart_of_the_cons
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_frozen_broker_is_named_and_an_open_page_follows_a_restart_of_the_console() {
     let mut site = Site::masters(&["broker-a", "broker-b"]).await;
-    site.shows("", "No events since the console started at");
-    let start = format!("{MAIN}.match(/console started at (.*)/)[1]");
-    let first = site.browser.read(&start);
+    site.shows("", "broker-b");
     site.servers.signal("broker-b", Signal::STOP);
     site.browser.wait_for_text("is registered, but cannot be asked");
     let advice = site.browser.read("document.querySelector('.findings').textContent");
     assert!(advice.contains("hangs") && !advice.contains(": set brokerIP1"), "{advice}");
     site.shows("reset/billing", "broker-b did not respond: ");
+    site.servers.restart("console");
+    site.shows("topic/orders", "broker-b did not respond: its data is missing");
+    site.shows("", "is registered, but cannot be asked");
+    site.shows("message/orders/unknown-id", "broker-b did not respond: ");
 
     site.servers.signal("broker-b", Signal::CONT);
     site.shows("broker/broker-a", "console started at");
+    let start = format!("{MAIN}.match(/console started at (.*)/)[1]");
+    let first = site.browser.read(&start);
     site.servers.restart("console");
     site.browser.wait_for(&format!("{start} !== {}", json!(first)));
     site.finish();

@@ -66,7 +66,7 @@ fn only_settings_that_differ_from_their_defaults_are_listed() {
     browser.open(&format!("{home}/configuration"));
     browser.wait_for_text("fileReservedTime");
     let listed = browser.read(
-        "[...document.querySelectorAll('tbody td:first-child')].map((cell) => cell.innerText).join(' ')",
+        "[...document.querySelectorAll('tbody td:first-child > code')].map((name) => name.innerText).join(' ')",
     );
     // The broker takes another port than the default if that is in use.
     let listed = listed.replace(" haListenPort", "");

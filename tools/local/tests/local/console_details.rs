@@ -83,7 +83,7 @@ async fn messages_and_mistakes_are_shown_in_the_terms_of_their_sender() {
     site.browser.press("View message");
     site.browser.wait_for(&format!("/Location[^]*Queue\\s+\\d\\s+Offset\\s+0/.test({MAIN})"));
     assert!(!site.browser.read(MAIN).contains("rmq_sys_wheel_timer"));
-    site.browser.wait_for("document.querySelector('pre .control').dataset.picture === '␀'");
+    site.browser.wait_for(r"document.querySelector('pre .control').dataset.escaped === '\\x00'");
     site.browser.press("Hex");
     site.browser.wait_for_text("6f 6e 65 00 74 77 6f");
     site.shows("producers", "Trireme console");
