@@ -23,6 +23,8 @@ const MARK: &str = "mark";
 const HAS_STARTED: &str = "groupHasBegun";
 /// In the response: how many milliseconds ago it started, if that is known.
 const AGE_MS: &str = "groupAgeMs";
+/// In the response: release 0.11.0 ignores [`HAS_STARTED`] without this, and would skip messages during a rolling upgrade.
+const TAKES_PART: &str = "groupAsks";
 /// How long a consumer waits for the other names. Remoting clients wait three seconds or more for their offset.
 pub(super) const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -82,7 +84,7 @@ pub(super) async fn announce(
 
 /// The response to either request.
 pub(super) fn response(has_started: bool, age_ms: Option<i64>) -> RemotingCommand {
-    let response = success().with_ext(HAS_STARTED, &has_started.to_string());
+    let response = success().with_ext(HAS_STARTED, &has_started.to_string()).with_ext(TAKES_PART, "true");
     match age_ms {
         Some(age_ms) => response.with_ext(AGE_MS, &age_ms.to_string()),
         None => response,
