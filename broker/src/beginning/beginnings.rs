@@ -1,8 +1,8 @@
 //! Chooses the position of the log at which a consumer group starts on a topic, and agrees on it with the topic's other broker names.
 //!
 //! Invariant: once a group has started on any name, it is owed every later message, in every queue and on every name. So before a new
-//! group gets its first response, every name of the topic sets a [`Mark`] at the end of its log. When the group then consumes, the names
-//! turn their marks into offsets, or persist them. An initial offset never replaces another offset.
+//! group gets its first response, every name of the topic sets a mark at the end of its log. When the group then consumes, the names
+//! persist their marks, and turn them into offsets. An initial offset never replaces another offset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::catch_up;
-use super::marks::{Mark, Marks};
+use super::marks::Marks;
 use super::other_names::OtherNames;
 use super::place::{Place, is_young};
 use super::round::{self, ROUND_TIMEOUT, Responses};
 use crate::consumer_group::{GroupTable, is_system_group};
-use crate::consumer_offset::{Consumer, StartChange};
+use crate::consumer_offset::{Consumer, Start, StartChange};
 use crate::log::{LogError, change, fence};
 use crate::request::{Answer, Caller, signed, success};
 use crate::state::TableId;
@@ -83,9 +83,15 @@ impl Beginnings {
 
     /// Whether this name knows nothing of a group that has started on another one.
     pub(super) fn has_missed(&self, group: &str, topic: &str) -> bool {
-        self.covers(group, topic)
-            && !self.has_started(group, topic)
-            && self.marks.lock().unused(group, topic).is_none()
+        self.covers(group, topic) && !self.has_started(group, topic)
+    }
+
+    /// Finds the start of a group that this name has missed. It is no later than `latest`, the end of this name's outage.
+    pub(super) async fn missed_start(&self, group: &str, topic: &str, latest: u64) -> StartChange {
+        self.decide(group, topic).await;
+        let start = self.start_of(group, topic).unwrap_or_default();
+        let start = Start { position: start.position.min(latest), ..start };
+        StartChange::Started { group: group.to_owned(), topic: topic.to_owned(), start }
     }
 
     /// Sets the group's mark, here and on the other names of the topic.
@@ -108,11 +114,12 @@ impl Beginnings {
         if !self.covers(group, topic) {
             return None;
         }
-        let Some(position) = self.position(group, topic) else {
-            return Some(signed(store.min_offset(topic, queue)));
-        };
-        let end = signed(self.end_at(position, topic, queue));
-        self.marks.lock().add_end(caller.address(), (topic, queue), end, runtime.now());
+        let min = store.min_offset(topic, queue);
+        let end = self.position(group, topic).map_or(min, |position| self.end_at(position, topic, queue));
+        if end <= min {
+            return Some(signed(min));
+        }
+        self.marks.lock().add_end(caller.address(), (topic, queue), signed(end), runtime.now());
         None
     }
 
@@ -138,6 +145,13 @@ impl Beginnings {
             self.tasks.spawn(of_process(async move {
                 round::announce(&others, &marked, &group, &topic, place).await;
             }));
+        }
+    }
+
+    /// Called before a commit is noted. A group's first commit starts it, unless a pull has.
+    pub(crate) fn begin_by_commit(&self, group: &str, topic: &Topic) {
+        if !self.topics.offsets.has_any(group, topic.name()) {
+            self.begin(group, topic, Place::Chosen);
         }
     }
 
@@ -177,10 +191,10 @@ impl Beginnings {
             return Ok(success());
         };
         let has_started = self.has_started(group, topic);
-        let mark = self.marks.lock().get(group, topic);
+        let start = self.start_of(group, topic);
         match Place::named(step) {
             // Another name has announced the group first, or a restart has lost the mark.
-            Some(_) if mark.is_none_or(|mark| mark.is_used) => {}
+            Some(_) if self.marks.lock().unused(group, topic).is_none() => {}
             Some(place) => {
                 // The log drops the offsets of a group that does not exist here.
                 let place = if self.groups.get(group).is_some() { place } else { Place::Chosen };
@@ -190,7 +204,7 @@ impl Beginnings {
             None if has_started => {}
             None => self.marks.lock().set(group, topic, self.end_of_log(), runtime.now()),
         }
-        Ok(round::response(has_started, mark.map(|mark| store.unix_ms().saturating_sub(mark.unix_ms))))
+        Ok(round::response(has_started, start.map(|start| store.unix_ms().saturating_sub(start.unix_ms))))
     }
 
     /// Makes these changes durable, and the initial offsets that groups have got so far.
@@ -203,7 +217,7 @@ impl Beginnings {
         self.topics.runtime.blocking(move || log.write_tables(&[TableId::ConsumerOffsets])).await
     }
 
-    /// Persists each start at once. After a crash, a catch-up would give the group a later position.
+    /// Persists each start at once. A group whose start is lost in a crash would start again, at a later end.
     async fn persist_starts(self: Arc<Self>) {
         loop {
             self.started.notified().await;
@@ -217,18 +231,22 @@ impl Beginnings {
 
     fn has_started(&self, group: &str, topic: &str) -> bool {
         let offsets = &self.topics.offsets;
-        offsets.has_any(group, topic) || offsets.start_position(group, topic).is_some()
+        offsets.has_any(group, topic) || offsets.start_of(group, topic).is_some()
+    }
+
+    /// The persisted start of a group, or else its mark.
+    fn start_of(&self, group: &str, topic: &str) -> Option<Start> {
+        self.topics.offsets.start_of(group, topic).or_else(|| self.marks.lock().get(group, topic))
     }
 
     /// The position of the log from which the group is owed messages, if that is known.
     fn position(&self, group: &str, topic: &str) -> Option<u64> {
-        let persisted = self.topics.offsets.start_position(group, topic);
-        persisted.or_else(|| Some(self.marks.lock().get(group, topic)?.position))
+        Some(self.start_of(group, topic)?.position)
     }
 
-    fn end_of_log(&self) -> Mark {
+    fn end_of_log(&self) -> Start {
         let store = &self.topics.store;
-        Mark { unix_ms: store.unix_ms(), position: store.applied(), is_used: false }
+        Start { unix_ms: store.unix_ms(), position: store.applied() }
     }
 
     /// Returns the addresses of the other names that have set their marks.
@@ -247,14 +265,12 @@ impl Beginnings {
                 (Some(earlier), started_ms) if started_ms.is_none_or(|ms| is_timely(earlier, ms)) => {
                     return responses.marked;
                 }
-                (_, Some(unix_ms)) => {
-                    Mark { position: self.position_at(topic, unix_ms).await, unix_ms, ..end }
-                }
-                (_, None) => Mark { position: outage_end.unwrap_or(0), unix_ms: 0, ..end },
+                (_, Some(unix_ms)) => Start { position: self.position_at(topic, unix_ms).await, unix_ms },
+                (_, None) => Start::default(),
             }
         } else if responses.is_incomplete {
             // Unless this name was down, the others have told it of every group that has started.
-            Mark { position: outage_end.unwrap_or(end.position), ..end }
+            Start { position: outage_end.unwrap_or(end.position), ..end }
         } else {
             end
         };
@@ -276,6 +292,7 @@ impl Beginnings {
     /// Gives the group an offset in each queue in which it has none, unless its consumers choose.
     fn begin_here(&self, group: &str, topic: &Topic, place: Place) {
         let (offsets, name) = (&self.topics.offsets, topic.name());
+        let is_new = !self.has_started(group, name);
         if place != Place::Chosen {
             let position = self.position(group, name);
             for queue in
@@ -284,12 +301,14 @@ impl Beginnings {
                 offsets.note_first(group, name, queue, self.first_offset(place, position, name, queue));
             }
         }
-        let Some(Mark { position, .. }) = self.marks.lock().take(group, name) else { return };
-        if place == Place::Chosen && self.covers(group, name) {
+        // Without a mark, the group is owed all messages of this name's other queues.
+        let mark = self.marks.lock().take(group, name);
+        let start = mark.or_else(|| is_new.then(|| Start { position: 0, ..self.end_of_log() }));
+        if let Some(start) = start.filter(|_| self.covers(group, name)) {
             let (group, topic) = (group.to_owned(), name.to_owned());
-            self.unsaved.lock().push(StartChange::Started { group, topic, position });
+            self.unsaved.lock().push(StartChange::Started { group, topic, start });
+            self.started.notify_one();
         }
-        self.started.notify_one();
     }
 
     fn first_offset(&self, place: Place, position: Option<u64>, topic: &str, queue: u32) -> i64 {
@@ -330,6 +349,6 @@ impl Beginnings {
 }
 
 /// Whether a mark precedes the first response to a group whose round started at this time. A delayed request sets a later mark.
-fn is_timely(mark: Mark, round_ms: i64) -> bool {
+fn is_timely(mark: Start, round_ms: i64) -> bool {
     mark.unix_ms.saturating_sub(round_ms) < ROUND_TIMEOUT.as_millis() as i64
 }

@@ -1,12 +1,11 @@
-//! After an outage, learns which consumer groups have started on the other broker names meanwhile, and starts them here at the position
-//! where the outage ended. Every start of a master and every change of leaders ends an outage.
-//!
-//! It sends only RocketMQ's own requests, so the other names may run RocketMQ.
+//! After an outage, learns which consumer groups have started on the other broker names meanwhile, and starts them here. Every start of a
+//! master and every change of leaders ends an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use protocol::body::ConsumerOffsetSerializeWrapper;
 use protocol::{RemotingCommand, RequestCode};
@@ -21,6 +20,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A name that stays registered for this long without a response is running but unreachable, as behind NAT. Name servers drop a dead
 /// broker after two minutes.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_mins(3);
+/// A name that has been down for this long counts as retired. It is the default retention time.
+const ABSENT_MS_MAX: i64 = 72 * 3_600_000;
+/// For so many groups at a time, the other names are requested when the group started.
+const ROUNDS_MAX: usize = 256;
 
 /// The progress of one catch-up.
 #[derive(Default)]
@@ -84,6 +87,7 @@ async fn attempt(beginnings: &Beginnings, outage: Outage, progress: &mut Progres
     // No group has started on a name that was already down before the outage. A clock that was set back says nothing about that.
     let since_outage_ms = beginnings.topics.store.unix_ms().saturating_sub(outage.last_message_ms);
     names.absent.retain(|_, absent_ms| since_outage_ms < 0 || *absent_ms <= since_outage_ms);
+    names.absent.retain(|_, absent_ms| *absent_ms < ABSENT_MS_MAX);
     names.running.keys().chain(names.absent.keys()).all(|name| progress.finished.contains(name))
 }
 
@@ -99,12 +103,12 @@ async fn fetch(beginnings: &Beginnings, name: &str, address: &str, position: u64
         count = missed.len(),
         group,
         topic,
-        "consumer groups have started on another broker name while this one was down; they get the messages since the end of the outage"
+        "consumer groups have started on another broker name while this one was down or unreachable; they get its messages since then"
     );
-    let started = |(topic, group): &(&str, &str)| StartChange::Started {
-        group: (*group).to_owned(),
-        topic: (*topic).to_owned(),
-        position,
-    };
-    beginnings.persist(missed.iter().map(started).collect()).await.map_err(|_| Failure::Unavailable)
+    let mut starts = Vec::new();
+    for (topic, group) in missed {
+        starts.push(beginnings.missed_start(group, topic, position));
+    }
+    let starts = futures_util::stream::iter(starts).buffered(ROUNDS_MAX).collect().await;
+    beginnings.persist(starts).await.map_err(|_| Failure::Unavailable)
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::OnceCell;
 
-use crate::consumer_offset::hash_of;
+use crate::consumer_offset::{Start, hash_of};
 
 /// The most entries of each kind.
 const ENTRIES_MAX: usize = 100_000;
@@ -20,14 +20,12 @@ const FRESH_TTL: Duration = Duration::from_secs(10);
 /// names that have set their marks.
 pub(super) type Round = Arc<OnceCell<Vec<String>>>;
 
-/// The position of the log from which a group gets messages, if it starts.
+/// Where a group will start, if its consumers go on to consume.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Mark {
-    pub(super) position: u64,
-    /// When the log ended there.
-    pub(super) unix_ms: i64,
+struct Mark {
+    start: Start,
     /// Whether the group has started at this mark.
-    pub(super) is_used: bool,
+    is_used: bool,
 }
 
 /// The marks, and the rounds that set them.
@@ -42,28 +40,29 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    pub(super) fn get(&self, group: &str, topic: &str) -> Option<Mark> {
-        self.marks.0.get(&hash_of((group, topic))).map(|(mark, _)| *mark)
+    pub(super) fn get(&self, group: &str, topic: &str) -> Option<Start> {
+        self.marks.0.get(&hash_of((group, topic))).map(|(mark, _)| mark.start)
     }
 
-    pub(super) fn unused(&self, group: &str, topic: &str) -> Option<Mark> {
-        self.get(group, topic).filter(|mark| !mark.is_used)
+    pub(super) fn unused(&self, group: &str, topic: &str) -> Option<Start> {
+        let (mark, _) = self.marks.0.get(&hash_of((group, topic)))?;
+        (!mark.is_used).then_some(mark.start)
     }
 
     /// Sets a mark, unless there is a recent one before it. An old mark may be that of a client that never consumed.
-    pub(super) fn set(&mut self, group: &str, topic: &str, mark: Mark, now: Instant) {
+    pub(super) fn set(&mut self, group: &str, topic: &str, start: Start, now: Instant) {
         let key = hash_of((group, topic));
         let recent = self.marks.fresh(key, now).filter(|recent| !recent.is_used);
-        if recent.is_none_or(|recent| recent.position > mark.position) {
-            self.marks.insert(key, mark, now);
+        if recent.is_none_or(|recent| recent.start.position > start.position) {
+            self.marks.insert(key, Mark { start, is_used: false }, now);
         }
     }
 
     /// Records that the group starts at its mark, and returns that mark once.
-    pub(super) fn take(&mut self, group: &str, topic: &str) -> Option<Mark> {
+    pub(super) fn take(&mut self, group: &str, topic: &str) -> Option<Start> {
         let (mark, _) = self.marks.0.get_mut(&hash_of((group, topic))).filter(|(mark, _)| !mark.is_used)?;
         mark.is_used = true;
-        Some(*mark)
+        Some(mark.start)
     }
 
     /// The recent round for this group, or a new one.

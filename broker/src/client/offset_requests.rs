@@ -233,6 +233,9 @@ impl OffsetRequests {
             self.offsets.offset_to_take(&self.store, &request.command, consumer, header.commit_offset);
         let Some(offset) = taken else { return Ok(()) };
         if self.offsets.takes_commit(&self.store, consumer, membership, offset)? {
+            if self.log.is_leader() {
+                self.beginnings.begin_by_commit(group, &topic);
+            }
             note(consumer, offset);
         }
         Ok(())

@@ -3,7 +3,8 @@
 pub(crate) mod table;
 
 pub(crate) use table::{
-    BEFORE_LIGHT_GROUP, Consumer, OffsetChange, OffsetCommit, Outage, StartChange, hash_of, is_deleted_with,
+    BEFORE_LIGHT_GROUP, Consumer, OffsetChange, OffsetCommit, Outage, Start, StartChange, hash_of,
+    is_deleted_with,
 };
 pub use table::{OffsetTable, QueueOffsets};
 

@@ -41,7 +41,7 @@ use self::resets::SharedResets;
 use self::slave_commits::SlaveCommit;
 use self::snapshot::{Snapshot, SnapshotOf};
 use self::starts::Starts;
-pub(crate) use self::starts::{Outage, StartChange};
+pub(crate) use self::starts::{Outage, Start, StartChange};
 use crate::error::BrokerError;
 use crate::state::{Change, Digest, Effect, StateError, Table, TableFile, TableId, cut, decode, encode};
 

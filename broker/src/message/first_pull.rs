@@ -43,8 +43,8 @@ impl Puller {
         if starts_at_end {
             beginnings.begin(group, &pull.topic, Place::End);
         } else {
-            offsets.note_first(group, topic, queue, offset);
             beginnings.begin(group, &pull.topic, Place::Chosen);
+            offsets.note_first(group, topic, queue, offset);
         }
     }
 

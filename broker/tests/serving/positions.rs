@@ -352,6 +352,40 @@ async fn a_name_that_was_unreachable_starts_a_group_when_the_group_started_elsew
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_name_that_was_unreachable_skips_nothing_after_both_names_have_restarted() {
+    let (world, disks) = (World::new(), Default::default());
+    let _name_server = name_server(&world);
+    let [(first, at_first), (second, at_second)] = two_old_names(&world, &disks).await;
+    world.network.refuse(machine(1), machine(2));
+    start_group(&at_first).await;
+    send(&at_second, 0, 2).await;
+    world.network.mend(machine(1), machine(2));
+    stop(first).await;
+    let (first, _) = master(&world, 1, &disks[0]).await;
+    stop(second).await;
+    let (second, at_second) = master(&world, 2, &disks[1]).await;
+    stop(first).await;
+    assert_eq!(initial_offset(&at_second, "G").await, 3);
+    stop(second).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_started_under_an_earlier_release_gets_all_messages_of_its_next_name() {
+    let (world, disks) = (World::new(), Default::default());
+    let _name_server = name_server(&world);
+    let [(first, at_first), (second, _)] = two_old_names(&world, &disks).await;
+    join(&at_first, "G", |_| ()).await;
+    // Such a group has offsets, and no record of its start.
+    first.parts().offsets.note("G", "TopicA", 0, 3);
+    stop(second).await;
+    pass(SECOND).await;
+    let (second, at_second) = master(&world, 2, &disks[1]).await;
+    assert_eq!(initial_offset(&at_second, "G").await, 1);
+    stop(first).await;
+    stop(second).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_name_that_is_killed_just_after_a_group_has_started_elsewhere_skips_nothing() {
     let (world, disks) = (World::new(), Default::default());
     let _name_server = name_server(&world);

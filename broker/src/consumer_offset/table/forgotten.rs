@@ -40,7 +40,7 @@ impl OffsetTable {
             commits.push(OffsetCommit { group, topic, queue, offset: NONE });
         }
         changes.extend(commit_all(commits));
-        if self.start_position(group, topic).is_some() {
+        if self.start_of(group, topic).is_some() {
             let removed = StartChange::Removed { group: group.to_owned(), topic: topic.to_owned() };
             changes.extend(StartChange::pack(vec![removed]));
         }

@@ -1,4 +1,4 @@
-//! Where consumer groups have started on topics in which they may still lack offsets (docs/adr/0100-first-offsets.md).
+//! Where and when consumer groups have started on their topics (docs/adr/0100-first-offsets.md).
 //!
 //! These changes travel in commits without offsets, which every release can apply. A replica that runs 0.11.0 drops them, so they are no
 //! part of the digest.
@@ -20,11 +20,20 @@ pub(crate) struct Outage {
     pub(crate) last_message_ms: i64,
 }
 
+/// Where and when a group has started on a topic.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Start {
+    /// The group is owed the topic's messages from this position of the log on.
+    pub(crate) position: u64,
+    /// The time of the start, for broker names that have missed it. It is 0 if it is not known.
+    pub(crate) unix_ms: i64,
+}
+
 /// A change of the [`GroupStarts`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StartChange {
-    /// A group is owed the messages of a topic from this position of the log on. An earlier start of the group stays in force.
-    Started { group: String, topic: String, position: u64 },
+    /// A group has started. An earlier start of the group stays in force.
+    Started { group: String, topic: String, start: Start },
     /// An operator has deleted the group's offsets in the topic.
     Removed { group: String, topic: String },
     /// Sets or clears [`GroupStarts::outage`].
@@ -47,19 +56,19 @@ impl StartChange {
 /// The start positions of one broker name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct GroupStarts {
-    /// Group → topic → position in the log.
-    positions: BTreeMap<String, BTreeMap<String, u64>>,
+    /// By group and topic.
+    groups: BTreeMap<String, BTreeMap<String, Start>>,
     /// The earliest outage after which this name has not caught up with the other names.
     outage: Option<Outage>,
 }
 
 impl GroupStarts {
     pub(super) fn is_empty(&self) -> bool {
-        self.positions.is_empty() && self.outage.is_none()
+        self.groups.is_empty() && self.outage.is_none()
     }
 
-    fn position(&self, group: &str, topic: &str) -> Option<u64> {
-        self.positions.get(group)?.get(topic).copied()
+    fn get(&self, group: &str, topic: &str) -> Option<Start> {
+        self.groups.get(group)?.get(topic).copied()
     }
 }
 
@@ -74,9 +83,9 @@ pub(super) struct Starts {
 }
 
 impl OffsetTable {
-    /// The position from which a group is owed the messages of the queues in which it has no offset.
-    pub(crate) fn start_position(&self, group: &str, topic: &str) -> Option<u64> {
-        self.starts.read().replicated.position(group, topic)
+    /// The start of a group. Groups that started under release 0.11.0 or earlier have none.
+    pub(crate) fn start_of(&self, group: &str, topic: &str) -> Option<Start> {
+        self.starts.read().replicated.get(group, topic)
     }
 
     /// Records that an outage has ended: this process leads from now on.
@@ -103,11 +112,11 @@ impl OffsetTable {
 
     pub(super) fn apply_start(&self, change: StartChange) {
         match change {
-            StartChange::Started { group, topic, position } => {
+            StartChange::Started { group, topic, start } => {
                 let mut starts = self.starts.write();
-                if starts.replicated.positions.len() < self.limit {
-                    let topics = starts.replicated.positions.entry(group.clone()).or_default();
-                    topics.entry(topic.clone()).or_insert(position);
+                if starts.replicated.groups.len() < self.limit {
+                    let topics = starts.replicated.groups.entry(group.clone()).or_default();
+                    topics.entry(topic.clone()).or_insert(start);
                     starts.unsaved.insert((group, topic));
                     self.note_change();
                 }
@@ -126,7 +135,7 @@ impl OffsetTable {
     pub(super) fn remove_starts(&self, is_gone: impl Fn(&str, &str) -> bool) {
         let mut starts = self.starts.write();
         starts.unsaved.retain(|(group, topic)| !is_gone(group, topic));
-        starts.replicated.positions.retain(|group, topics| {
+        starts.replicated.groups.retain(|group, topics| {
             if topics.extract_if(.., |topic, _| is_gone(group, topic)).count() > 0 {
                 self.save_whole();
             }
@@ -147,8 +156,8 @@ impl OffsetTable {
     pub(super) fn take_unsaved_starts(&self) -> Vec<Change> {
         let mut starts = self.starts.write();
         let started = std::mem::take(&mut starts.unsaved).into_iter().filter_map(|(group, topic)| {
-            let position = starts.replicated.position(&group, &topic)?;
-            Some(StartChange::Started { group, topic, position })
+            let start = starts.replicated.get(&group, &topic)?;
+            Some(StartChange::Started { group, topic, start })
         });
         StartChange::pack(started.collect())
     }
@@ -161,10 +170,13 @@ mod tests {
 
     /// The stored forms of release 0.12.0.
     const CHANGE: &str = r#"{"Commit":{"commits":[],"starts":[
-        {"Started":{"group":"G","topic":"T","position":7}},{"Outage":{"position":9,"last_message_ms":5}}]}}"#;
-    const SNAPSHOT: &str = r#"{"commits":[],"resets":[],"starts":{"positions":{"G":{"T":7}},"outage":{"position":9,"last_message_ms":5}}}"#;
+        {"Started":{"group":"G","topic":"T","start":{"position":7,"unix_ms":3}}},{"Outage":{"position":9,"last_message_ms":5}}]}}"#;
+    const SNAPSHOT: &str = concat!(
+        r#"{"commits":[],"resets":[],"starts":{"groups":{"G":{"T":{"position":7,"unix_ms":3}}},"#,
+        r#""outage":{"position":9,"last_message_ms":5}}}"#
+    );
     const FILE: &str = r#"{"offsetTable":{},
-        "groupStarts":"{\"positions\":{\"G\":{\"T\":7}},\"outage\":{\"position\":9,\"last_message_ms\":5}}"}"#;
+        "groupStarts":"{\"groups\":{\"G\":{\"T\":{\"position\":7,\"unix_ms\":3}}},\"outage\":{\"position\":9,\"last_message_ms\":5}}"}"#;
 
     fn started() -> OffsetTable {
         let table = OffsetTable::new(10);
@@ -179,7 +191,7 @@ mod tests {
         loaded.load(FILE.as_bytes()).unwrap();
         reloaded.load(&started().text()).unwrap();
         for table in [started(), restored, loaded, reloaded] {
-            assert_eq!(table.start_position("G", "T"), Some(7));
+            assert_eq!(table.start_of("G", "T"), Some(Start { position: 7, unix_ms: 3 }));
             assert_eq!(table.outage(), Some(Outage { position: 9, last_message_ms: 5 }));
             assert_eq!(table.snapshot(), SNAPSHOT.as_bytes());
             assert_eq!(table.digest(), OffsetTable::new(10).digest());
@@ -192,7 +204,7 @@ mod tests {
         for change in table.take_unsaved_starts() {
             replayed.apply(&change.bytes).unwrap();
         }
-        assert_eq!(replayed.start_position("G", "T"), Some(7));
+        assert_eq!(replayed.start_of("G", "T"), Some(Start { position: 7, unix_ms: 3 }));
         assert_eq!(table.take_unsaved_starts(), []);
     }
 
@@ -205,7 +217,7 @@ mod tests {
             for change in changes {
                 table.apply(&change.bytes).unwrap();
             }
-            assert_eq!(table.start_position("G", "T"), None);
+            assert_eq!(table.start_of("G", "T"), None);
         }
     }
 }

@@ -14,6 +14,7 @@ everywhere!(
     a_name_that_returns_goes_back_only_to_the_end_of_its_outage,
     a_new_group_gets_no_history_while_a_broker_name_is_stopped,
     a_new_group_gets_no_history_after_a_restart_beside_a_name_that_had_stopped_before,
+    a_new_group_gets_no_history_days_after_only_one_name_has_returned,
     a_new_group_gets_no_history_while_the_brokers_cannot_reach_each_other,
     a_new_group_gets_no_history_while_no_name_server_responds,
     a_change_that_adds_no_queue_copies_nothing_from_other_broker_names,
@@ -152,6 +153,20 @@ async fn a_new_group_gets_no_history_after_a_restart_beside_a_name_that_had_stop
     pass(ROUTES).await;
     site.send("old").await;
     site.outage(Outage::KillLeader).await;
+    pass(ROUTES).await;
+    site.send(&numbered("old", 2)).await;
+    site.send(&numbered("last", 2)).await;
+    site.consume(Consumer::ALL).await;
+    expect_no_history(&site, 2).await;
+}
+
+async fn a_new_group_gets_no_history_days_after_only_one_name_has_returned(cell: Cell) {
+    let mut site = two_names(cell).await;
+    site.age_orders().await;
+    site.stop_name(FIRST).await;
+    site.stop_name(SECOND).await;
+    site.start_name(FIRST).await;
+    site.skip(std::time::Duration::from_hours(73));
     pass(ROUTES).await;
     site.send(&numbered("old", 2)).await;
     site.send(&numbered("last", 2)).await;
