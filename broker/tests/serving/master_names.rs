@@ -438,8 +438,9 @@ async fn a_slave_that_is_promoted_too_early_has_the_name_as_soon_as_its_master_s
 
 #[tokio::test(start_paused = true)]
 async fn a_master_returns_after_a_promotion_unless_the_promoted_slave_has_stored_a_message() {
-    // The messages that the promoted slave gets in each of its runs.
-    for runs in [&[0][..], &[0, 0], &[1], &[1, 0], &[0, 1]] {
+    // The messages that the promoted slave gets in each of its runs. A name server that restarts may have missed one.
+    let cases = [&[0][..], &[0, 0], &[1], &[1, 0], &[0, 1]].map(|runs| (runs, false));
+    for (runs, name_server_restarts) in cases.into_iter().chain([(&[0][..], true)]) {
         let (mut site, master, old_disk) = Site::serving().await;
         let disk = site.stopped_slave(&master).await;
         stop(master).await;
@@ -455,10 +456,12 @@ async fn a_master_returns_after_a_promotion_unless_the_promoted_slave_has_stored
             stop(promoted).await;
             site.memory.mend(host(2), host(NAMES));
         }
-        site.restart_name_server().await;
+        if name_server_restarts {
+            site.restart_name_server().await;
+        }
         sleep(2 * RETRIED).await;
         let _master = site.start(1, &old_disk, &[]).await;
-        if runs.contains(&1) {
+        if runs.contains(&1) || name_server_restarts {
             site.keeps(None, 10).await;
         } else {
             assert_eq!((site.routed().await, site.send_code(1).await), (Some(address(1)), 0), "{runs:?}");

@@ -25,8 +25,9 @@ struct Last {
     address: String,
     /// Whether an operator has given its messages up. Its consumers may still run.
     is_given_up: bool,
-    /// The end of a promoted slave's commit log, while that has only the messages that it copied from its master.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The end of a promoted slave's commit log, while that has only the messages that it copied from its master. It is not
+    /// persisted: the slave may store messages while the name server is down.
+    #[serde(skip)]
     inherited_end: Option<u64>,
 }
 
