@@ -61,11 +61,10 @@ async fn is_affected(
             Change::User(wanted) if is_new_user(holdings, wanted) => continue,
             Change::Topic(wanted) => wanted.name.clone(),
             Change::DeleteTopic { name: topic } | Change::DeleteOffsets { topic, .. } => topic.clone(),
-            // A name server knows a consumer group only by its retry topic, and groups that pop have none. So a group that the
-            // running names have counts as one that the absent name had too.
-            Change::Group(wanted) if !holdings.iter().any(|own| own.groups.contains_key(&wanted.name)) => {
-                retry_topic(&wanted.name)
-            }
+            // A name server knows a consumer group only by its retry topic. Groups that pop have none, so a deletion assumes that
+            // a name which may return had the group.
+            Change::Group(wanted) => retry_topic(&wanted.name),
+            Change::DeleteGroup { name: group, .. } if lost.is_replaced => retry_topic(group),
             _ => return Ok(true),
         };
         if session.lost_with(&topic).await?.contains_key(name) {

@@ -94,7 +94,7 @@ fn after_a_restart_of_the_name_server_an_absent_name_matters_only_for_what_it_ha
         assert!(ended.code == 1 && ended.errors.contains("forgetBroker -b gone"), "{line}: {ended:?}");
     }
     assert!(terminal.run("doctor", b"").out.contains("forgetBroker -b gone"));
-    for line in ["updateTopic refunds", "updateSubGroup audit"] {
+    for line in ["updateTopic refunds", "updateSubGroup audit", "updateSubGroup audit -r 3"] {
         let ended = terminal.run(line, b"");
         assert!(ended.code == 0 && ended.errors.contains("leaves out gone"), "{line}: {ended:?}");
     }
