@@ -173,7 +173,9 @@ impl DiskUsage {
         let unread_percent = if spares_unread { late_percent } else { early_percent };
         let unread_crowding_bytes = disk.bytes_above(unread_percent);
         let may_lose_unread = spares_unread && !disk.is_oldest_uploaded;
-        let is_futile = may_lose_unread && percent_without(fuller, dispensable) > refused_percent;
+        // A deletion is also worthwhile if it only lets deliveries continue.
+        let needed_percent = if takes_deliveries { refused_percent } else { refused_percent.midpoint(100.0) };
+        let is_futile = may_lose_unread && percent_without(fuller, dispensable) > needed_percent;
         let crowding_bytes = if is_futile {
             0
         } else if may_lose_unread {
@@ -412,6 +414,8 @@ pub(super) mod tests {
             (895_000, 20_000, false, 100),
             (915_000, 20_000, false, 20_100),
             (925_000, 20_000, false, 0),
+            (970_000, 10_000, false, 0),
+            (970_000, 40_000, false, 75_100),
             (990_000, 500_000, false, 95_100),
             (870_000, 20_000, true, 30_100),
             (925_000, 20_000, true, 85_100),
