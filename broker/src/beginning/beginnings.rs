@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use daemon::Tasks;
 use parking_lot::Mutex;
-use protocol::{light, topic};
+use protocol::{RemotingCommand, light, topic};
 use runtime::of_process;
 use store::Boundary;
 use tokio::runtime::Handle;
@@ -19,7 +19,7 @@ use super::catch_up;
 use super::marks::Marks;
 use super::other_names::OtherNames;
 use super::place::{Place, is_young};
-use super::round::{self, ROUND_TIMEOUT, Responses};
+use super::round::{self, BEGIN, LOG_END, MARK, ROUND_TIMEOUT, Responses};
 use crate::consumer_group::{GroupTable, is_system_group};
 use crate::consumer_offset::{Consumer, Start, StartChange};
 use crate::log::{LogError, change, fence};
@@ -137,12 +137,17 @@ impl Beginnings {
 
     /// Starts the group here, and on the other names of the topic.
     pub(crate) fn begin(&self, group: &str, topic: &Topic, place: Place) {
+        let needs_round = place == Place::Chosen && self.is_undecided(group, topic.name());
         self.begin_here(group, topic, place);
-        let marked = self.marks.lock().end_round(group, topic.name());
-        if !marked.is_empty() {
-            let (others, group, topic) =
-                (Arc::clone(&self.others), group.to_owned(), topic.name().to_owned());
+        let mut marked = self.marks.lock().end_round(group, topic.name());
+        if (needs_round || !marked.is_empty()) && self.covers(group, topic.name()) {
+            let (others, store) = (Arc::clone(&self.others), Arc::clone(&self.topics.store));
+            let (group, topic) = (group.to_owned(), topic.name().to_owned());
             self.tasks.spawn(of_process(async move {
+                // The consumer has not queried its offset here, or did so long ago.
+                if marked.is_empty() {
+                    marked = round::mark(&others, &store, &group, &topic).await.marked;
+                }
                 round::announce(&others, &marked, &group, &topic, place).await;
             }));
         }
@@ -182,8 +187,8 @@ impl Beginnings {
     }
 
     /// Responds to a request of another broker name. A slave cannot: its copy of the offsets may be stale.
-    pub(crate) fn respond(&self, step: &str, group: &str, topic: &str) -> Answer {
-        let TopicWriter { table, store, log, runtime, .. } = &*self.topics;
+    pub(crate) fn respond(&self, request: &RemotingCommand, group: &str, topic: &str) -> Answer {
+        let TopicWriter { table, log, runtime, .. } = &*self.topics;
         if !log.has_lease() {
             return Err(LogError::NotLeader { leader: None }.into());
         }
@@ -192,6 +197,7 @@ impl Beginnings {
         };
         let has_started = self.has_started(group, topic);
         let start = self.start_of(group, topic);
+        let (step, end) = (request.ext_fields.get(BEGIN).unwrap_or_default(), self.end_of_log());
         match Place::named(step) {
             // Another name has announced the group first, or a restart has lost the mark.
             Some(_) if self.marks.lock().unused(group, topic).is_none() => {}
@@ -201,10 +207,15 @@ impl Beginnings {
                 self.begin_here(group, &known, place);
                 self.marks.lock().end_round(group, topic);
             }
-            None if has_started => {}
-            None => self.marks.lock().set(group, topic, self.end_of_log(), runtime.now()),
+            None if step == MARK && !has_started => {
+                let queried = request.ext_fields.get(LOG_END).and_then(|position| position.parse().ok());
+                let position = end.position.min(queried.unwrap_or(u64::MAX));
+                self.marks.lock().set(group, topic, Start { position, ..end }, runtime.now());
+            }
+            None => {}
         }
-        Ok(round::response(has_started, start.map(|start| store.unix_ms().saturating_sub(start.unix_ms))))
+        let age_ms = start.map(|start| end.unix_ms.saturating_sub(start.unix_ms));
+        Ok(round::response(has_started, age_ms, end.position))
     }
 
     /// Makes these changes durable, and the initial offsets that groups have got so far.
@@ -348,7 +359,8 @@ impl Beginnings {
     }
 }
 
-/// Whether a mark precedes the first response to a group whose round started at this time. A delayed request sets a later mark.
+/// Whether a mark precedes the first response to a group whose round started at this time. A round that could not reach the group's
+/// first name sets a later one.
 fn is_timely(mark: Start, round_ms: i64) -> bool {
     mark.unix_ms.saturating_sub(round_ms) < ROUND_TIMEOUT.as_millis() as i64
 }

@@ -1,7 +1,7 @@
 //! The requests between the broker names of a topic about a new consumer group. Each is a NOTIFICATION with the field [`BEGIN`].
 //!
-//! One round of [`MARK`] requests precedes the group's first response. When the group then consumes, the names that have responded get
-//! the [`Place`] at which it has started.
+//! A round precedes the group's first response: [`QUERY`], and then [`MARK`] if no name knows the group. When the group then consumes,
+//! the marked names get the [`Place`] at which it has started.
 
 use std::time::Duration;
 
@@ -15,10 +15,14 @@ use super::other_names::{Failure, OtherNames};
 use super::place::Place;
 use crate::request::success;
 
-/// The field with [`MARK`], or with the name of a [`Place`].
+/// The field with [`QUERY`], [`MARK`], or the name of a [`Place`].
 pub(crate) const BEGIN: &str = "groupBegin";
+/// Whether a group has started. It changes nothing.
+const QUERY: &str = "ask";
 /// A group is about to start.
-const MARK: &str = "mark";
+pub(super) const MARK: &str = "mark";
+/// In the response: the end of the log. [`MARK`] returns it, so that a delayed request marks no later position.
+pub(super) const LOG_END: &str = "groupMark";
 /// In the response: whether the group has started on the responding name.
 const HAS_STARTED: &str = "groupHasBegun";
 /// In the response: how many milliseconds ago it started, if that is known.
@@ -27,11 +31,13 @@ const AGE_MS: &str = "groupAgeMs";
 const TAKES_PART: &str = "groupAsks";
 /// How long a consumer waits for the other names. Remoting clients wait three seconds or more for their offset.
 pub(super) const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The part of that time for [`QUERY`].
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// What the other broker names have responded to [`MARK`].
+/// What the other broker names have responded in a round.
 #[derive(Debug, Default)]
 pub(super) struct Responses {
-    /// The addresses of the names that have set their marks in time. A later mark may lie after the group's start.
+    /// The addresses of the names that were sent [`MARK`].
     pub(super) marked: Vec<String>,
     /// Whether a name or the name servers did not respond.
     pub(super) is_incomplete: bool,
@@ -41,16 +47,18 @@ pub(super) struct Responses {
     pub(super) started_ms: Option<i64>,
 }
 
-/// Has the other names of a topic set their marks for a group, unless it has started there.
+/// Has the other names of a topic set their marks for a group, unless it has started on one of them.
 pub(super) async fn mark(others: &OtherNames, store: &MessageStore, group: &str, topic: &str) -> Responses {
-    let deadline = Instant::now() + ROUND_TIMEOUT;
+    let started_at = Instant::now();
     let route = others.route_or_last_known(topic).await;
     let sent_ms = store.unix_ms();
     let mut calls = Vec::new();
     for address in route.addresses.values() {
-        calls.push(timeout_at(deadline, others.call(address, request(group, topic, MARK))));
+        calls
+            .push(timeout_at(started_at + QUERY_TIMEOUT, others.call(address, request(group, topic, QUERY))));
     }
     let mut responses = Responses { is_incomplete: route.lacks_name, ..Responses::default() };
+    let mut ends = Vec::new();
     for (address, result) in route.addresses.values().zip(join_all(calls).await) {
         match result.unwrap_or(Err(Failure::Unavailable)) {
             Ok(response) if response.ext_fields.get(HAS_STARTED) == Some("true") => {
@@ -59,10 +67,22 @@ pub(super) async fn mark(others: &OtherNames, store: &MessageStore, group: &str,
                 responses.has_started = true;
                 responses.started_ms = responses.started_ms.into_iter().chain(started_ms).min();
             }
-            Ok(_) => responses.marked.push(address.clone()),
+            // RocketMQ's brokers set no marks, and report no end.
+            Ok(response) => {
+                ends.extend(response.ext_fields.get(LOG_END).map(|end| (address, end.to_owned())))
+            }
             Err(Failure::Refused(_)) => {}
             Err(Failure::Unavailable) => responses.is_incomplete = true,
         }
+    }
+    // A mark for a group that has started would lie after messages that the group is owed.
+    if !responses.has_started {
+        let mut calls = Vec::new();
+        for (address, end) in ends {
+            responses.marked.push(address.clone());
+            calls.push(others.call(address, request(group, topic, MARK).with_ext(LOG_END, &end)));
+        }
+        let _late = timeout_at(started_at + ROUND_TIMEOUT, join_all(calls)).await;
     }
     responses
 }
@@ -82,9 +102,10 @@ pub(super) async fn announce(
     join_all(calls).await;
 }
 
-/// The response to either request.
-pub(super) fn response(has_started: bool, age_ms: Option<i64>) -> RemotingCommand {
+/// The response to any of these requests.
+pub(super) fn response(has_started: bool, age_ms: Option<i64>, log_end: u64) -> RemotingCommand {
     let response = success().with_ext(HAS_STARTED, &has_started.to_string()).with_ext(TAKES_PART, "true");
+    let response = response.with_ext(LOG_END, &log_end.to_string());
     match age_ms {
         Some(age_ms) => response.with_ext(AGE_MS, &age_ms.to_string()),
         None => response,

@@ -114,8 +114,12 @@ fn notify(popper: &Arc<Popper>, request: Request, reply: Reply) {
         Ok(header) => header,
         Err(error) => return reply.answer(Err(error.into())),
     };
-    if let Some(step) = request.command.ext_fields.get(BEGIN) {
-        return reply.answer(popper.parts.beginnings.respond(step, &header.consumer_group, &header.topic));
+    if request.command.ext_fields.contains(BEGIN) {
+        return reply.answer(popper.parts.beginnings.respond(
+            &request.command,
+            &header.consumer_group,
+            &header.topic,
+        ));
     }
     let asked = PopMessageRequestHeader {
         consumer_group: header.consumer_group,

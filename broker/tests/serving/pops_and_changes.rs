@@ -75,12 +75,8 @@ async fn acknowledgements_from_before_a_topic_was_made_again_count_for_none_of_i
         for late in &old {
             acknowledge(&client, late).await;
         }
-        let mut wanted = vec![("new1", 0), ("new2", 0), ("new3", 0)];
-        if is_killed {
-            // The broker was killed before it wrote the commit to the disk.
-            wanted.insert(0, ("new0", 0));
-        }
-        assert_eq!(bodies(&pop(&world, &client, ANY).await), wanted);
+        // A group's first commit is persisted at once, so it outlasts the kill.
+        assert_eq!(bodies(&pop(&world, &client, ANY).await), [("new1", 0), ("new2", 0), ("new3", 0)]);
         stop(broker).await;
     }
 }

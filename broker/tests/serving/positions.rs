@@ -338,7 +338,7 @@ async fn a_name_that_was_unreachable_starts_a_group_when_the_group_started_elsew
     let world = World::new();
     let _name_server = name_server(&world);
     let [(first, at_first), (second, at_second)] = two_old_names(&world, &Default::default()).await;
-    // The connection exists, so the request for the mark arrives when the link returns.
+    // The connection exists, so the query arrives when the link returns.
     initial_offset(&at_first, "Other").await;
     world.network.cut(machine(1), machine(2));
     start_group(&at_first).await;
@@ -382,6 +382,40 @@ async fn a_group_that_started_under_an_earlier_release_gets_all_messages_of_its_
     let (second, at_second) = master(&world, 2, &disks[1]).await;
     assert_eq!(initial_offset(&at_second, "G").await, 1);
     stop(first).await;
+    stop(second).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_has_missed_a_start_does_not_make_a_third_name_skip() {
+    let world = World::new();
+    let _name_server = name_server(&world);
+    let [(first, at_first), (second, at_second)] = two_old_names(&world, &Default::default()).await;
+    let (third, at_third) = master(&world, 3, &Arc::default()).await;
+    three_old(&at_third, 0).await;
+    pass(SECOND).await;
+    [2, 3].into_iter().for_each(|other| world.network.refuse(machine(1), machine(other)));
+    start_group(&at_first).await;
+    send(&at_third, 0, 2).await;
+    [2, 3].into_iter().for_each(|other| world.network.mend(machine(1), machine(other)));
+    pass(20 * SECOND).await;
+    start_group(&at_second).await;
+    assert_eq!(initial_offset(&at_third, "G").await, 3);
+    for broker in [first, second, third] {
+        stop(broker).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_starts_with_a_commit_skips_nothing_while_that_name_is_down() {
+    let world = World::new();
+    let _name_server = name_server(&world);
+    let [(first, at_first), (second, at_second)] = two_old_names(&world, &Default::default()).await;
+    join(&at_first, "G", |_| ()).await;
+    assert_eq!(at_first.commit("G", "TopicA", 0, 3).await, 0);
+    pass(SECOND).await;
+    stop(first).await;
+    send(&at_second, 0, 2).await;
+    assert_eq!(initial_offset(&at_second, "G").await, 3);
     stop(second).await;
 }
 
