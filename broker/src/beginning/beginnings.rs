@@ -225,7 +225,7 @@ impl Beginnings {
             change(&*log, &[some]).await?;
         }
         fence(&*log).await?;
-        self.topics.runtime.blocking(move || log.write_tables(&[TableId::ConsumerOffsets])).await
+        self.topics.runtime.blocking(move || log.write_changes(TableId::ConsumerOffsets)).await
     }
 
     /// Persists each start at once. A group whose start is lost in a crash would start again, at a later end.

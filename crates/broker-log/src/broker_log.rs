@@ -139,6 +139,11 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
         Ok(())
     }
 
+    /// Like [`Self::write_tables`] for one table, but appends to its journal if it is large. For callers that are frequent.
+    fn write_changes(&self, _table: crate::state::TableId) -> Result<(), LogError> {
+        Ok(())
+    }
+
     /// Whether this broker makes changes itself.
     fn is_leader(&self) -> bool;
 

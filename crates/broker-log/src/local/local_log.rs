@@ -253,6 +253,10 @@ impl BrokerLog for LocalLog {
         written
     }
 
+    fn write_changes(&self, table: TableId) -> Result<(), LogError> {
+        self.files.write_changes_now(table)
+    }
+
     fn gather(&self) {
         if let Err(error) = self.make_noted() {
             tracing::error!(%error, "failed to store buffered consumer offsets");

@@ -153,6 +153,16 @@ impl StateFiles {
         self.shared.write(id, file, &mut self.shared.saved.lock())
     }
 
+    /// Writes what has changed in a table now, to its journal if it is large.
+    pub(crate) fn write_changes_now(&self, table: TableId) -> Result<(), LogError> {
+        let Some((id, file)) = self.files().find(|(id, _)| *id == table) else { return Ok(()) };
+        let mut saved = self.shared.saved.lock();
+        if saved[&id].changes == Some(file.changes()) {
+            return Ok(());
+        }
+        self.shared.write_changed(id, file, &mut saved)
+    }
+
     /// Replaces this table by the master's; returns whether they differed.
     pub(crate) fn adopt(&self, table: TableId, text: &[u8]) -> Result<bool, LogError> {
         let mut saved = self.shared.saved.lock();
