@@ -133,22 +133,33 @@ impl OffsetTable {
 
     /// Removes the positions of deleted groups or topics.
     pub(super) fn remove_starts(&self, is_gone: impl Fn(&str, &str) -> bool) {
-        let mut starts = self.starts.write();
-        starts.unsaved.retain(|(group, topic)| !is_gone(group, topic));
+        self.remove_starts_if(|_, group, topic| is_gone(group, topic));
+    }
+
+    fn remove_starts_if(&self, is_gone: impl Fn(Start, &str, &str) -> bool) {
+        let starts = &mut *self.starts.write();
         starts.replicated.groups.retain(|group, topics| {
-            if topics.extract_if(.., |topic, _| is_gone(group, topic)).count() > 0 {
+            for (topic, _) in topics.extract_if(.., |topic, start| is_gone(*start, group, topic)) {
+                starts.unsaved.remove(&(group.clone(), topic));
                 self.save_whole();
             }
             !topics.is_empty()
         });
     }
 
-    /// Replaces the positions by those of a snapshot, a file or a master.
+    /// Replaces the positions by those of a snapshot, a file or a master. New ones go to the journal, like new offsets.
     pub(super) fn restore_starts(&self, restored: GroupStarts) {
-        let mut starts = self.starts.write();
-        if starts.replicated != restored {
-            starts.replicated = restored;
-            self.save_whole();
+        let is_stale = |start: Start, group: &str, topic: &str| restored.get(group, topic) != Some(start);
+        self.remove_starts_if(is_stale);
+        if self.persisted_outage() != restored.outage {
+            self.apply_start(StartChange::Outage(restored.outage));
+        }
+        for (group, topics) in restored.groups {
+            for (topic, start) in
+                topics.into_iter().filter(|(topic, _)| self.start_of(&group, topic).is_none())
+            {
+                self.apply_start(StartChange::Started { group: group.clone(), topic, start });
+            }
         }
     }
 
