@@ -8,27 +8,27 @@
 //! - A request that meets a disk error fails with [`LogError::Unfinished`]: a write that failed may have reached the disk.
 //! - A file never refers to messages that the disk does not have.
 
+mod writer;
+
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
 
 use config::Config;
 use disk::{Disk, DiskError, read_or_bak};
 use parking_lot::Mutex;
 use protocol::RequestCode;
-use runtime::{Grid, Next, Runtime, Wake, Work, Worker, critical};
+use runtime::{Runtime, Wake, Worker, critical};
 use store::MessageStore;
 
+use self::writer::{Due, Writer};
 use crate::state::{Base, Change, Effect, Journal, Keep, StateError, TableFile, TableId, Tables};
 use crate::{LogError, LogOwner, OnApplied, OperationError};
 
 /// The most changes that wait for the file; further ones are refused.
 const WAITING_MAX: usize = 20_000;
-/// The delay before a failed write of a file is repeated.
-const RETRY: Duration = Duration::from_secs(1);
 /// After so many of its periods the file of a table that is written from time to time gets what its journal has: other programs read it.
 const JOURNAL_PERIODS_MAX: u32 = 60;
 
@@ -469,35 +469,6 @@ fn delete_queues(store: &MessageStore, topics: &[String]) -> Result<(), LogError
 struct Written {
     files: Vec<TableId>,
     outcome: Result<(), LogError>,
-}
-
-/// The thread that writes.
-struct Writer {
-    shared: Arc<Shared>,
-    effects: Effects,
-    due: Vec<Due>,
-    grid: Grid,
-}
-
-/// A file, and when to check it next.
-struct Due {
-    name: &'static str,
-    period: Duration,
-    at: Instant,
-}
-
-impl Work for Writer {
-    fn step(&mut self, now: Instant) -> Next {
-        self.shared.make_waiting(&self.effects);
-        for due in self.due.iter_mut().filter(|due| due.at <= now) {
-            due.at = self.grid.after(now, due.period);
-            if let Err(error) = self.shared.save(due.name) {
-                tracing::error!(file = due.name, %error, "failed to write a table; will retry");
-                due.at = now + due.period.min(RETRY);
-            }
-        }
-        self.due.iter().map(|due| due.at).min().map_or(Next::Woken, Next::At)
-    }
 }
 
 impl From<DiskError> for LogError {

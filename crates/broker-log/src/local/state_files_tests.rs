@@ -1,5 +1,7 @@
 //! What the files of the tables promise.
 
+use std::time::{Duration, Instant};
+
 use config::LiveConfig;
 use doubles::MemDisk;
 use futures_util::FutureExt;
